@@ -51,6 +51,7 @@ from journal.disk_files import DISK_FULL, fatal_io, read_checked, reading, remov
 from journal.environment import Disk, DiskFile
 from journal.errors import CorruptData, DamagedEntry, HistoryDiffers, NodeFatal
 from journal.event import EntryKind, UnknownFormat
+from journal.invariants import Check, checked_by
 from journal.log.segment import (
     HEADER_BYTES,
     OVERHEAD_BYTES,
@@ -199,7 +200,7 @@ class _Segment:
         self.offsets = array("Q")
         self.lengths = array("I")
         self.terms = array("Q")
-        self.kinds = bytearray()
+        self.kinds = bytearray()  # the first byte of each command
 
     @property
     def next_index(self) -> int:
@@ -213,6 +214,7 @@ class _Segment:
 
     def cut(self, index: int) -> None:
         """Discard the entries from `index` on."""
+        # An emptied segment must not claim a later start than the log's new end, or the segments would be out of order.
         keep = max(0, index - self.first_index)
         if keep == 0:
             self.first_index = min(index, self.first_index)
@@ -253,22 +255,32 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         self._directory = directory
         self._segment_bytes = segment_bytes
         self._tail_bytes = tail_bytes
+
+        # The files, and the newest entries in memory.
         self._segments: list[_Segment] = []
-        self._firsts: list[int] = []
+        self._firsts: list[int] = []  # each segment's `first_index`, for bisection
         self._tail: deque[Entry] = deque()
-        self._tail_first = 1
+        self._tail_first = 1  # the index of `_tail[0]`
         self._tail_size = 0
+
+        # What pysyncobj sees: the entries from `_first` to `_visible`. It reads both ends often, so they are cached.
         self._first = 1
         self._visible = 0
         self._first_entry: Entry | None = None
         self._last_entry: Entry | None = None
+
+        # The records that `flush` has yet to write, and their size.
         self._buffer: list[bytes] = []
         self._buffered = 0
+
         self._term = 0
         self._voted_for: str | None = None
-        self._batch = 1
+        self._batch = 1  # the number of the next fsync; each record carries it, to tell torn writes from damage
+
+        # What `_open` has found and `finish_opening` acts on.
         self._restarts_in = -1
         self._next_sequence, self._is_old_format = 1, False
+
         self.last_index = 0
         """Index of the newest entry, durable or not."""
         self.durable_index = 0
@@ -285,6 +297,7 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         """Changes whenever `memberships` does."""
         self.obsolete: list[int] = []
         """Numbers of the remaining segments of a damaged log that this one has replaced."""
+
         disk.make_directory(directory)
         self.loss = load_loss(disk, directory)
         """What this log has lost through damage, until `end_loss`."""
@@ -296,15 +309,28 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
             self.abandon()
             raise
 
+    def _assert_consistent(self) -> None:
+        """Assert that the counters, the tail in memory and the segments describe the same log."""
+        assert max(self._visible, self.durable_index) <= self.last_index
+        assert self.dirty or self.durable_index == self.last_index, "an entry that is not durable needs an fsync"
+        assert self._tail_first + len(self._tail) == self.last_index + 1, "the tail ends with the last entry"
+        assert len(self._firsts) == len(self._segments)
+        active = self._segments[-1]
+        assert not active.offsets or active.next_index == self.last_index + 1, "the last entry is in the newest file"
+
     # ---- what pysyncobj calls ---------------------------------------------------------------------------------------
 
     def __len__(self) -> int:
         return max(0, self._visible - self._first + 1)
 
     def __getitem__(self, item: int | slice) -> Any:
+        """Return entries by list position, not by Raft index. The only negative position allowed is -1."""
         if isinstance(item, slice):
             start, stop, _ = item.indices(len(self))
             return self.entries(self._first + start, max(0, stop - start))
+
+        # pysyncobj reads the last entry for nearly every message, and the first one to convert each index to a
+        # position.
         if item == -1:
             last = self._last_entry
             if last is None:
@@ -318,6 +344,17 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
             return self._first_entry
         return self.entry(self._first + item)
 
+    def _check_add(self, command: bytes, idx: int, term: int) -> Check:
+        last = self.last_index
+        is_repeated = self._first <= idx <= last and self._term_at(idx) == term
+        yield
+        assert self.last_index == (last if is_repeated else idx), "only an entry of another term removes entries"
+        assert is_repeated or (self.dirty and self.durable_index < idx), "a new entry is not durable yet"
+        assert self[-1] == (command, idx, term)
+        assert self._term_at(idx) == term, "the segments agree with the tail"
+        self._assert_consistent()
+
+    @checked_by(_check_add)
     def add(self, command: bytes, idx: int, term: int) -> None:
         """Append an entry.
 
@@ -327,12 +364,17 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
             HistoryDiffers: The entry would replace an applied one, or a different one of the same term.
         """
         if idx <= self.last_index:
+            # A repeated entry is kept, and so are those after it, which may have been acknowledged. Two versions with
+            # one index and term can only come from a member that was restored from an old disk image.
             if self._term_at(idx) == term:
                 self._visible = idx
                 self._last_entry = self.entry(idx)
                 if self._last_entry[0] != command:
                     raise HistoryDiffers(f"the leader has another version of Raft entry {idx} of term {term}")
                 return
+
+            # An entry of another term replaces this one and all later ones (Raft §5.3), unless this one has been
+            # applied.
             if idx <= self.applied_index():
                 raise HistoryDiffers(f"the leader lacks Raft entry {idx}, which this member has applied")
             self._truncate(idx)
@@ -345,6 +387,8 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
             self._firsts[-1] = idx
         if idx != self.last_index + 1:
             raise NodeFatal(f"Raft log: entry {idx} does not follow entry {self.last_index}")
+
+        # The record is only buffered, so the tail must hold the entry at least until `mark_durable`.
         self._write(KIND_ENTRY, idx, term, command)
         self.last_index = self._visible = idx
         entry = (command, idx, term)
@@ -383,6 +427,10 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         """Record the term and vote. They become durable with the next fsync, before any message is sent."""
         if (term, votedForNodeId) == (self._term, self._voted_for):
             return
+
+        # Either would let this node vote twice in one term, which could elect two leaders.
+        assert term >= self._term, "terms only grow"
+        assert term > self._term or self._voted_for is None, "a vote is final for its term"
         self._term = term
         self._voted_for = votedForNodeId
         self._write(KIND_TERM, 0, term, msgspec.msgpack.encode(votedForNodeId))
@@ -431,6 +479,9 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         position = index - self._tail_first
         if 0 <= position < len(self._tail):
             return self._tail[position]
+
+        # An older entry is read from its segment. DamagedEntry tells the caller that this log is damaged, and not the
+        # event log.
         segment = self._segment_of(index)
         place = index - segment.first_index
         try:
@@ -439,6 +490,8 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
             )
         except CorruptData as error:
             raise DamagedEntry(str(error)) from None
+
+        # A sound record of another entry is a misdirected write.
         if record.index != index or record.kind != KIND_ENTRY:
             raise DamagedEntry(f"{segment.path} at offset {record.offset}: expected entry {index}, not {record.index}")
         return record.payload, index, record.term
@@ -484,6 +537,8 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         """Return the point after a durable entry, or None if the log does not have that entry."""
         if not self._first <= index <= self.durable_index:
             return None
+
+        # A segment stores each record's offset and the length of its payload.
         segment = self._segment_of(index)
         place = index - segment.first_index
         offset = segment.offsets[place] + segment.lengths[place] + OVERHEAD_BYTES
@@ -492,7 +547,7 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
     @property
     def end_point(self) -> LogPoint:
         """Return the point at which the log has been closed."""
-        assert not self.dirty
+        assert not self.dirty, "the point claims that everything before it is durable"
         active, last = self._segments[-1], (self._term_at(self.last_index), self.last_index)
         return LogPoint(active.sequence, active.end, last, self._term, self._voted_for, is_end=True)
 
@@ -508,9 +563,11 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
 
     def reserve(self, size: int) -> bool:
         """Ensure that `size` bytes of entries can be written. Return False if the disk is full."""
+        # The margin covers the entry's own framing, and a few records of terms and votes.
         active = self._segments[-1]
         if active.end + self._buffered + size + 4 * OVERHEAD_BYTES <= active.size:
             return True
+
         try:
             self._roll(size)
         except OSError as error:
@@ -519,24 +576,41 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
             raise NodeFatal(f"Raft log: cannot create a segment in {self._directory}: {error}") from error
         return True
 
+    def _check_flush(self) -> Check:
+        assert self._buffered == sum(map(len, self._buffer))
+        durable = self.durable_index
+        yield
+        assert not self._buffer
+        assert self.durable_index == durable, "writing makes nothing durable"
+
+    @checked_by(_check_flush)
     def flush(self) -> bool:
         """Write all buffered records to the operating system. Return True if `file` needs an fsync."""
         if self._buffer:
             active = self._segments[-1]
             buffer, end = self._buffer, active.end + self._buffered
+            # Write zeros ahead now and then (`_ZEROS_BYTES`), but not past the end of the file.
             if end > active.zeroed:
                 active.zeroed = min(max(end, active.size), end + _ZEROS_BYTES)
                 buffer.append(bytes(active.zeroed - end))
+
             data = buffer[0] if len(buffer) == 1 else b"".join(buffer)
             try:
                 active.file.write(data, active.end)
             except OSError as error:
                 raise NodeFatal(f"Raft log: cannot write {active.path}: {error}") from error
+
             active.end = end
             buffer.clear()
             self._buffered = 0
         return self.dirty
 
+    def _check_mark_durable(self) -> Check:
+        assert not self._buffer, "nothing was added while the fsync was in flight"
+        yield
+        self._assert_consistent()
+
+    @checked_by(_check_mark_durable)
     def mark_durable(self) -> None:
         """Record that the fsync of everything flushed so far has succeeded."""
         self.dirty = False
@@ -563,6 +637,8 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         spare = f"{self._directory}/{_SPARE_NAME}"
         if active.end * 2 < active.size or _SPARE_NAME in self._disk.names(self._directory):
             return
+
+        # The file gets its final name only when it is complete, because `_create_segment` may take it at any time.
         making = f"{spare}.making"
         try:
             file = self._disk.open(making, create=True)
@@ -580,26 +656,33 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
 
         The newest entry and at least one segment are always kept, and so is everything while there is a `loss`.
         """
+        last = self.last_index
         dropped = False
         while len(self._segments) > 1 and self.loss is None:
             oldest = self._segments[0]
-            # A truncation may have left the segments in between empty.
+
+            # The log must still have a durable entry afterward. A truncation may have left the next segments empty.
             successor = next((each for each in self._segments[1:] if each.offsets), None)
             if oldest.next_index > index or successor is None or successor.first_index > self.durable_index:
                 break
+
             self._remove_obsolete()  # first, because only the header of `oldest` marks them as obsolete
             self._remove(oldest)
             del self._segments[0], self._firsts[0]
             dropped = True
-        if dropped:
-            self._first = self._segments[0].first_index
-            self._first_entry = None
-            if self.memberships and self.memberships[0] < self._first:
-                self.memberships = [each for each in self.memberships if each >= self._first]
-                self.memberships_version += 1
-            while self._tail and self._tail_first < self._first:
-                self._tail_size -= len(self._tail.popleft()[0])
-                self._tail_first += 1
+        if not dropped:
+            return
+
+        # Forget what is known in memory about the deleted entries.
+        self._first = self._segments[0].first_index
+        self._first_entry = None
+        if self.memberships and self.memberships[0] < self._first:
+            self.memberships = [each for each in self.memberships if each >= self._first]
+            self.memberships_version += 1
+        while self._tail and self._tail_first < self._first:
+            self._tail_size -= len(self._tail.popleft()[0])
+            self._tail_first += 1
+        assert self._first <= self.last_index == last, "compaction keeps the newest entry"
 
     @property
     def first_sequence(self) -> int:
@@ -622,7 +705,10 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         change is durable when this method returns. It must not run while an fsync is in flight. After a crash, recovery
         finds the new log if the new segment was durable, and otherwise the old log.
         """
+        # Buffered records belong to the old segment, and must not end up in the new one.
         self.flush()
+
+        # Empty the log in memory.
         old, self._segments, self._firsts = self._segments, [], []
         self._tail.clear()
         self._tail_size = 0
@@ -632,10 +718,14 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         if self.memberships:
             self.memberships = []
             self.memberships_version += 1
+
+        # The new header makes the old segments obsolete, so a crash after it finds the new log.
         with fatal_io(f"Raft log: cannot create a segment in {self._directory}"):
             self._create_segment(old[-1].sequence + 1, index, 0, restarts_in=term)
         self.add(bytes([EntryKind.NO_OP]), index, term)
         self.fsync()
+        assert self._first == self.last_index == self.durable_index == index, "the new log is durable first"
+
         for segment in old:
             self._remove(segment)
 
@@ -652,18 +742,22 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
     # ---- writing ----------------------------------------------------------------------------------------------------
 
     def _write(self, kind: int, index: int, term: int, payload: bytes) -> None:
+        """Buffer one record for the newest segment, or for a new one if it does not fit. Hot path."""
         active = self._segments[-1]
         if active.end + self._buffered + len(payload) + OVERHEAD_BYTES > active.size:
             with fatal_io(f"Raft log: cannot create a segment in {self._directory}"):
                 self._roll(len(payload))
             active = self._segments[-1]
+
         record = encode_record(active.sequence, kind, self._batch, index, term, payload)
         if kind == KIND_ENTRY:
+            # After a truncation, a segment's first entry may precede the one that its header announced.
             if not active.offsets:
                 active.first_index = self._firsts[-1] = index
             active.append(active.end + self._buffered, payload, term)
             if payload[0] == _MEMBERSHIP:
                 self._note_membership(index)
+
         self._buffer.append(record)
         self._buffered += len(record)
         self.dirty = True
@@ -680,17 +774,25 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         self._create_segment(active.sequence + 1, self.last_index + 1, size)
 
     def _create_segment(self, sequence: int, first_index: int, size: int, *, restarts_in: int = -1) -> None:
+        """Durably create a segment with room for `size` bytes, and make it the newest. Raises OSError."""
+        assert not self._buffer, "buffered records carry the number of the previous segment"
+        assert not self._segments or sequence == self._segments[-1].sequence + 1, "a gap would look like a lost file"
         path = self._path(sequence)
         spare = f"{self._directory}/{_SPARE_NAME}"
+
+        # The header repeats the term and the vote, so that compaction can delete the records that set them.
         header = RaftHeader(
             FORMAT_VERSION, sequence, first_index, self._term, self._voted_for, restarts_in, bool(self.obsolete)
         )
         record = encode_record(sequence, KIND_HEADER, self._batch, first_index, 0, msgspec.msgpack.encode(header))
         size = max(preallocated_bytes(sequence, self._segment_bytes), size + 2 * OVERHEAD_BYTES + len(record) + 4096)
+
+        # Use the file that `prepare` has allocated in the background, if there is one.
         try:
             file = create_segment(self._disk, path, size, record, spare=spare)
         except FileNotFoundError:
             file = create_segment(self._disk, path, size, record)
+
         segment = _Segment(sequence, path, file, file.size(), first_index)  # a spare may be larger than `size`
         segment.end = len(record)
         self._segments.append(segment)
@@ -698,15 +800,19 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
 
     def _truncate(self, index: int) -> None:
         """Permanently discard the entries from `index` on, because an entry with another term replaces them."""
+        # The files stay as they are. Recovery repeats this truncation when it reads the replacing entry.
         for place, segment in enumerate(self._segments):
             if segment.next_index > index:
                 segment.cut(index)
                 self._firsts[place] = segment.first_index
+
         while self._tail and self._tail_first + len(self._tail) > index:
             self._tail_size -= len(self._tail.pop()[0])
         self._tail_first = min(self._tail_first, index)
         self.last_index = self._visible = index - 1
         self.durable_index = min(self.durable_index, index - 1)
+
+        # A configuration is in effect only while its entry is in the log.
         if self.memberships and self.memberships[-1] >= index:
             self.memberships = [each for each in self.memberships if each < index]
             self.memberships_version += 1
@@ -719,6 +825,7 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         remove_durably(self._disk, segment.path)
 
     def _remove_obsolete(self) -> None:
+        """Delete the obsolete segments, oldest first."""
         while self.obsolete:
             remove_durably(self._disk, self._path(self.obsolete.pop(0)))
 
@@ -727,6 +834,7 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         self.memberships_version += 1
 
     def _trim_tail(self) -> None:
+        """Drop the oldest entries from memory beyond `tail_bytes`, but not the last. All must have been written."""
         tail = self._tail
         while self._tail_size > self._tail_bytes and len(tail) > 1:
             self._tail_size -= len(tail.popleft()[0])
@@ -738,6 +846,7 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         return segment_path(self._directory, sequence)
 
     def _segment_of(self, index: int) -> _Segment:
+        """Return the segment that holds the entry `index`. Raises IndexError if the log does not have it."""
         if not self._first <= index <= self.last_index:
             raise IndexError(f"entry {index} is not within {self._first} … {self.last_index}")
         place = bisect_right(self._firsts, index) - 1
@@ -753,15 +862,22 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         return segment.terms[index - segment.first_index]
 
     def _open(self) -> None:
+        """Read all segments, and rebuild the state in memory. Raises CorruptData or UnknownFormat."""
+        # A crash may have interrupted `prepare`.
         names = [name for name in self._disk.names(self._directory) if name.startswith("raft-")]
         for name in names:
             if name.endswith(".making"):
                 self._disk.remove(f"{self._directory}/{name}")
 
+        # A segment that restarts the log makes the earlier ones obsolete, so they may be damaged or missing.
         sequences = segment_sequences(names, "raft-")
-        if restart := self._last_restart(sequences):
+        restart = self._last_restart(sequences)
+        if restart:
             place = sequences.index(restart.sequence)
             self.obsolete, sequences = sequences[:place], sequences[place:]
+
+        # Compaction deletes from the front, so a gap is a lost file. Only the checkpoint can show that the newest is
+        # lost.
         for expected, sequence in enumerate(sequences, sequences[0] if sequences else 0):
             if sequence != expected:
                 raise CorruptData(f"{self._path(expected)} is missing; {self._path(sequence)} follows")
@@ -771,6 +887,8 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         versions = [self._load(each, first=each == sequences[0], last=each == sequences[-1]) for each in sequences]
         if restart and not restart.keeps_obsolete:  # a crash has interrupted `begin_after`
             self._remove_obsolete()
+
+        # All recovered entries count as durable, because `finish_opening` fsyncs them before the log is used.
         self._next_sequence = max(sequences, default=0) + 1
         self._is_old_format = 0 < max(versions, default=0) < FORMAT_VERSION
         self._visible = self.durable_index = self.last_index
@@ -782,6 +900,7 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
 
     def finish_opening(self) -> None:
         """Remove the remains of a torn write, and make the log ready for appending. Raises NodeFatal or OSError."""
+        # Without the cleaning, remains of a torn write could follow the next records and be read as part of the log.
         if self._segments:
             active = self._segments[-1]
             size = max(preallocated_bytes(active.sequence, self._segment_bytes), active.end + HEADER_BYTES)
@@ -794,6 +913,8 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
             # The machine crashed after writing the header but before writing the entry that it announces.
             self.add(bytes([EntryKind.NO_OP]), self._first, self._restarts_in)
             self.fsync()
+
+        # Earlier releases refuse a log with a segment of this version (`FORMAT_VERSION`).
         if self._is_old_format:
             self._roll(0)
 
@@ -815,6 +936,8 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         path = self._path(sequence)
         with reading(path):
             file = self._disk.open(path)
+
+        # The checkpoint may know that this segment was durable up to some offset. Nothing before that is a torn write.
         durable_end = self._durable.offset if sequence == self._durable.sequence else 0
         records = scan(file, path, sequence, last=last)
         head = next(records, None)
@@ -831,11 +954,15 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         header = decode_raft_header(path, head.payload)
         if header.sequence != sequence:
             raise CorruptData(f"{path} at offset 0: the header belongs to segment {header.sequence}")
+
+        # A segment may begin before the end of its predecessor, after a truncation, but never after it.
         if not first and header.first_index > self.last_index + 1:
             raise CorruptData(
                 f"{path}: begins at entry {header.first_index}, but the previous segment ends at entry "
                 f"{self.last_index}"
             )
+
+        # The oldest segment says where the log begins. Each header has the term and vote at its creation.
         if first:
             self._first, self.last_index = header.first_index, header.first_index - 1
             self._restarts_in = header.restarts_in
@@ -848,26 +975,32 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         for record in records:
             self._load_record(segment, record.kind, record.offset, record.index, record.term, record.payload)
             segment.end = record.end
-            self._batch = max(self._batch, record.batch)
+            self._batch = max(self._batch, record.batch)  # the numbers of fsyncs continue after a restart
 
         if segment.end < durable_end:
             raise CorruptData(f"{path} at offset {segment.end}: records up to offset {durable_end} were durable")
         return header.version
 
     def _load_record(self, segment: _Segment, kind: int, offset: int, index: int, term: int, payload: bytes) -> None:
+        """Repeat the effect of one record on the state in memory, as `add` or `setCurrentTerm` had it."""
         if kind == KIND_TERM:
             self._term, self._voted_for = term, msgspec.msgpack.decode(payload, type=str | None)
             return
         if kind != KIND_ENTRY:
             raise UnknownFormat(f"{segment.path} at offset {offset}: record of unknown kind {kind}")
+
+        # An entry at an index that is already in use has replaced the log from there on.
         if index <= self.last_index:
             self._truncate(index)
+
+        # Entries are contiguous. Only the very first one may have any index.
         if not segment.offsets:
             if index != self.last_index + 1 and self.last_index >= self._first:
                 raise CorruptData(f"{segment.path} at offset {offset}: entry {index} follows entry {self.last_index}")
             segment.first_index = self._firsts[-1] = index
         elif index != self.last_index + 1:
             raise CorruptData(f"{segment.path} at offset {offset}: entry {index} follows entry {self.last_index}")
+
         segment.append(offset, payload, term)
         if payload[0] == _MEMBERSHIP:
             self._note_membership(index)

@@ -51,13 +51,14 @@ class CommitNotification:
         self._active_at: dict[str, float] = {}
         self._timer: asyncio.Handle | None = None  # uvloop's handle has no due time if the delay is near zero
         self._timer_due = 0.0
-        self._since = 0
-        self._due_index = 0
+        self._since = 0  # the commit index when the timer was set
+        self._due_index = 0  # in the current round, peers that know less than this commit index have waited long enough
 
     def mark_active(self, name: str) -> None:
         """Record that a peer's clients are committing or waiting for a strong read."""
         was_working = self._is_active(name)
         self._active_at[name] = self._loop.time()
+        # The peer's notification may have been deferred, and a client now waits for it.
         if not was_working:
             self._announce()
 
@@ -81,11 +82,13 @@ class CommitNotification:
 
     def schedule(self, seconds: float = _SECONDS) -> None:
         """Schedule a call of `announce` after `seconds`, unless the update has been sent by then."""
+        # One timer serves all peers, and the earliest request sets it.
         due = self._loop.time() + seconds
         if self._timer is not None:
             if self._timer_due <= due:
                 return
             self._timer.cancel()
+
         self._since = self._consensus.committed_index
         self._timer_due = due
         self._timer = self._loop.call_at(due, self._due)
@@ -103,6 +106,7 @@ class CommitNotification:
         return self._loop.time() - self._active_at.get(name, -_ACTIVE_SECONDS) < _ACTIVE_SECONDS
 
     def _due(self) -> None:
+        """Start a round of notifications, unless other messages have carried the update while the timer ran."""
         self._timer = None
         committed = self._consensus.committed_index
         if self._consensus.has_unsent_updates(self._since):

@@ -77,6 +77,7 @@ from pysyncobj.node import Node
 
 from journal.environment import Environment, RandomSource
 from journal.errors import NodeFatal
+from journal.invariants import Check, checked_by
 from journal.log.raft_log import RaftLog
 from journal.raft.replication import NAME, Replication, Timing
 from journal.raft.timeouts import ROUND_TRIPS
@@ -88,7 +89,10 @@ LEASE_SHARE = 0.8
 """Lease duration as a fraction of the minimum election timeout. Tolerates 20% drift between clocks."""
 
 _FOLLOWER, _LEADER = 0, 2
+"""Values of pysyncobj's `_RAFT_STATE`."""
 _CAUGHT_UP_LAG_ENTRIES = 1000
+_LONG_AGO = -1e9
+"""The monotonic time of an acknowledgment that has never arrived."""
 _PRIVATE = (
     "_SyncObj__applyLogEntries",
     "_SyncObj__connectedToAnyone",
@@ -110,10 +114,12 @@ _original_create_journal = pysyncobj.syncobj.createJournal
 
 
 def _create_journal(journal_file: Any) -> Any:
+    """Let pysyncobj use a `RaftLog` that is passed in place of a file name. Other users of pysyncobj are unaffected."""
     return journal_file if isinstance(journal_file, RaftLog) else _original_create_journal(journal_file)
 
 
 def _require() -> None:
+    """Raise NodeFatal if pysyncobj lacks a name that this module overrides. The override would be silently ignored."""
     missing = [name for name in _PRIVATE if not hasattr(SyncObj, name)]
     missing += [
         name
@@ -150,8 +156,8 @@ def _library_configuration(log: RaftLog, timing: Timing, entry_bytes_max: int) -
         # A leader with no response from a majority for this long may have been replaced, so it steps down.
         leaderFallbackTimeout=timing.election_min + timing.heartbeat,
         connectionTimeout=timing.election_max,
-        appendEntriesBatchSizeBytes=max(4 << 20, 2 * entry_bytes_max),
-        dynamicMembershipChange=False,
+        appendEntriesBatchSizeBytes=max(4 << 20, 2 * entry_bytes_max),  # pysyncobj would pickle a larger entry in parts
+        dynamicMembershipChange=False,  # `adopt` changes the members
         journalFile=log,
         fullDumpFile=None,
     )
@@ -213,39 +219,48 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         self.close_time: Callable[[], int] = lambda: 0
         self.on_closed: Callable[[int, int], None] = lambda index, closed_us: None
         self.may_elect: Callable[[int, tuple[int, int]], bool] = lambda term, last: True
+
+        # Closed timestamps, read leases and fast commit.
         self._newest_closed_us = 0
         self.holders: dict[str, float] = {}
         self.announced: tuple[int, int, list[str]] | None = None
         self._announced_index = 0  # the last entry that followers may commit by themselves
         self._stored: dict[str, tuple[int, int]] = {}  # the (term, index) that each follower has reported
+
         # A heartbeat acknowledged just before a restart still supports the leader's lease, so a starting node behaves
         # as if a leader had contacted it when its previous process stopped, or just now if that time is unknown.
         self._ticked = environment.clock.monotonic()
         self._leader_contact_at = min(self._ticked, stopped_at)
-        self._waking_until = float("-inf")
-        self._leader_contact_adjusted = -1.0
+        self._waking_until = float("-inf")  # until then, an election is expected (`awaken`)
+        self._leader_contact_adjusted = -1.0  # `_leader_contact_at` as adjusted by `_compensate_for_stall`
         self._stall_adjusted: dict[Node, float] = {}
         """Per peer, the last-response time as adjusted by `_compensate_for_stall`."""
-        self._pre_votes: dict[str, float] = {}
-        self._pre_vote_due = 0.0
-        self._yields_until = 0.0
+
+        # Elections.
+        self._pre_votes: dict[str, float] = {}  # when each voter granted its pre-vote
+        self._pre_vote_due = 0.0  # when this node may ask for pre-votes again
+        self._yields_until = 0.0  # until then, another candidate goes first
         self._yielding_to: dict[str, float] = {}
         """Per candidate, when this node first yielded to it. Cleared by any message from a leader."""
-        self._votes_counted: set[tuple[int, str]] = set()
-        self._forced_term = 0
-        self._lease_given_up_in = -1
+        self._votes_counted: set[tuple[int, str]] = set()  # (term, voter)
+        self._forced_term = 0  # the term whose vote requests bypass stickiness
+
+        # The lease, the role and the commit index.
+        self._lease_given_up_in = -1  # a term
         self._lease_known_until = 0.0
-        self._quiet = False
-        self._whole_tick_due = 0.0
+        self._quiet = False  # whether the AppendEntries that is being handled wants no reply
+        self._whole_tick_due = 0.0  # when a leader must next run pysyncobj's own tick
         self.is_leader = False
         """Whether this node believes that it leads the current term. Only `has_lease` gives certainty."""
-        self._first_of_term = 0
+        self._first_of_term = 0  # the index of the no-op entry with which this leader began
         self.voters: frozenset[str] = frozenset()
         self.is_voter = True
         self.is_witness = False
         self.abstains = False
         """Whether this node ignores all Raft messages, because it may have lost earlier votes and acknowledgments."""
-        self.committed_index = max(1, log.commit_floor)
+        self.committed_index = max(1, log.commit_floor)  # entry 1 is the same no-op in every log
+
+        # pysyncobj's constructor already reads the clock and sets the time of the next heartbeat.
         pysyncobj.syncobj.monotonicTime = environment.clock.monotonic
         configuration = _library_configuration(log, timing, entry_bytes_max)
         self.replication = Replication(
@@ -258,6 +273,8 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
             bytes_in_flight_max=bytes_in_flight_max,
         )
         super().__init__(PeerNode(name), list(transport.nodes.values()), configuration, transport=transport)
+
+        # pysyncobj updates these collections when replies arrive, so they are shared and not copied.
         self.replication.next_index = self._SyncObj__raftNextIndex
         self.replication.match_index = self._SyncObj__raftMatchIndex
         self.replication.connected = self._SyncObj__connectedNodes
@@ -266,9 +283,26 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         transport.attach(lambda: self.raftCurrentTerm, self._admit, self._annotate, self._connection_lost)
         self._poller = _NothingToPoll()
         self._SyncObj__raftLastApplied = self.committed_index
+
+        # A known `stopped_at` shows that the cluster was stopped on purpose, so it has no leader.
         if stopped_at <= self._ticked:
             self.awaken()
 
+    def _check_tick(self) -> Check:
+        log, term, committed, was_leader = self._log, self.raftCurrentTerm, self.committed_index, self.is_leader
+        last = log.last_index
+        assert log[-1][1] == last, "`restore_hidden` has run after the last message"
+        yield
+        assert self.raftCurrentTerm >= term, "terms only grow"
+        assert log.last_index >= last, "only a message from a leader removes entries"
+        assert self.committed_index >= committed, "a commit is final"
+        if self.committed_index > committed:
+            assert self.committed_index <= log.last_index, "only an entry of this log is committed"
+            assert not was_leader or self.committed_index <= log.durable_index, "a leader counts only its durable copy"
+        if self.is_leader:
+            assert log[-1][2] == self.raftCurrentTerm, "a leader's log ends in its own term"
+
+    @checked_by(_check_tick)
     def tick(self) -> None:
         """Run one Raft step: elections, heartbeats, commit index and new entries.
 
@@ -277,10 +311,14 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         # pysyncobj reads the time through a global. Set it on every call, since one process may run several replicas.
         monotonic = pysyncobj.syncobj.monotonicTime = self._clock.monotonic
         if self._peers.nodes or not self.is_leader:
+            # The driver ticks several times per heartbeat interval, so a longer gap is this node's own stall.
             now = monotonic()
             if now - self._ticked > self.timing.heartbeat:
                 self._compensate_for_stall(now, now - self._ticked - self.timing.heartbeat)
             self._ticked = now
+
+            # Only pysyncobj's tick starts elections, sends heartbeats and makes a leader without a majority step down.
+            # A leader skips it while none of that is due.
             if self.is_leader and now < self._whole_tick_due and now <= self.replication.heartbeat_due:
                 self._tick_leading()
             else:
@@ -298,10 +336,13 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         Each timeout is extended only once until the next message arrives. Otherwise a slow disk would keep a
         partitioned leader from stepping down.
         """
+        # A time that still has its adjusted value shows that no message has arrived since the last stall.
         answered, excused = self._SyncObj__lastResponseTime, self._stall_adjusted
         for node, since in answered.items():
             if since != excused.get(node):
                 answered[node] = excused[node] = min(now, since + seconds)
+
+        # The same for a follower, which waits for its leader.
         if self._leader_contact_at != self._leader_contact_adjusted:
             self._leader_contact_at = self._leader_contact_adjusted = min(now, self._leader_contact_at + seconds)
             self._SyncObj__raftElectionDeadline += seconds
@@ -316,11 +357,16 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         log, others = self._log, self._SyncObj__otherNodes
         if log.last_index > self.committed_index:
             match_index = self._SyncObj__raftMatchIndex
+            # The leader has every entry, so a majority has the one that half of the other voters have.
             matched = sorted([match_index[node] for node in others])[len(others) // 2] if others else log.last_index
             if matched > self._SyncObj__raftCommitIndex and log.term_of(matched) == self._SyncObj__raftCurrentTerm:
                 self._SyncObj__raftCommitIndex = self._SyncObj__leaderCommitIndex = matched
+
+            # pysyncobj's index may be ahead from an earlier tick too, if a holder of a read lease has held the commit
+            # back.
             if self._SyncObj__raftCommitIndex > self.committed_index:
                 self._SyncObj__applyLogEntries()
+
         self._checkCommandsToApply()
 
     def _tick_alone(self) -> None:
@@ -330,6 +376,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         the current term. Hot path: runs twice per commit on a single voter.
         """
         last = self._log.last_index
+        # An entry is (command, index, term).
         if last > self.committed_index and self._log[-1][2] == self.raftCurrentTerm:
             self._SyncObj__raftCommitIndex = self._SyncObj__leaderCommitIndex = last
             self._SyncObj__applyLogEntries()
@@ -365,6 +412,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         This requires a leader that holds the lease and has committed an entry in its term (`has_committed_in_term`).
         Hot path: called for every client message on the leader; takes 0.7 µs.
         """
+        # While the cached expiry lies ahead, this repeats `has_lease` without the cost of the call.
         return (
             self.is_leader
             and self.committed_index >= self._first_of_term
@@ -387,15 +435,22 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
 
     def fast_commit_index(self) -> int:
         """Return the last entry that this follower knows to be on a majority and on all holders, or 0."""
+        # Fast commit applies only while the leader of the current term names holders.
         if self.announced is None:
             return 0
         term, last, holders = self.announced
         if term != self.raftCurrentTerm:
             return 0
+
+        # Collect how far each member's disk has this leader's log. The leader sends only what it has made durable.
         stored = {name: index for name, (its_term, index) in self._stored.items() if its_term == term}
         stored |= {self.leader_name or "": last, self._own_name: self._log.durable_index}
+
+        # A majority is not enough: a holder reads locally, so it must have every entry that is visible anywhere.
         on_majority = sorted([stored.get(name, 0) for name in self.voters])[(len(self.voters) - 1) // 2]
         index = min(last, self._log.durable_index, on_majority, *[stored.get(name, 0) for name in holders])
+
+        # Counting copies commits only an entry of the current term (Raft §5.4.2).
         return index if index > self.committed_index and self._log.term_of(index) == term else 0
 
     @property
@@ -425,13 +480,18 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
 
         "Recently" means within three heartbeat intervals, 0.2 seconds and a round trip. Leader only.
         """
-        heard = self._peers.acknowledged.get(name, -1e9)
-        recent = self._clock.monotonic() - heard < 3 * self.timing.heartbeat + 0.2 + self.timing.extension / ROUND_TRIPS
+        round_trip = self.timing.extension / ROUND_TRIPS
+        silence = self._clock.monotonic() - self._peers.acknowledged.get(name, _LONG_AGO)
+        is_recent = silence < 3 * self.timing.heartbeat + 0.2 + round_trip
+
+        # A match index of 0 is unknown. It would count as close enough while the log is short.
         matched = self.matched_index(name)
-        return recent and matched > 0 and matched >= self._log.last_index - _CAUGHT_UP_LAG_ENTRIES
+        return is_recent and matched > 0 and matched >= self._log.last_index - _CAUGHT_UP_LAG_ENTRIES
 
     def lease_end(self) -> float:
         """Return the monotonic time, in seconds, at which the leader lease expires."""
+        # A peer refuses to vote for the basic timeout plus the extension that it has promised, which may differ from
+        # this node's. That time is counted from when the heartbeat was sent.
         timeout, extensions = self.timing.election_min - self.timing.extension, self._peers.extensions
         acknowledged = self._peers.acknowledged.items()
         return self._of_majority({name: at + LEASE_SHARE * (timeout + extensions[name]) for name, at in acknowledged})
@@ -444,15 +504,22 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         return self._of_majority(self._peers.acknowledged)
 
     def _of_majority(self, times: dict[str, float]) -> float:
+        """Return the latest time that the `times` of a majority reach. This node counts as reaching any time."""
         others = self._SyncObj__otherNodes
-        return sorted([times.get(node.id, -1e9) for node in others])[len(others) // 2] if others else float("inf")
+        return sorted([times.get(node.id, _LONG_AGO) for node in others])[len(others) // 2] if others else float("inf")
 
     # ---- commands ---------------------------------------------------------------------------------------------------
 
     def grant_read_lease(self, name: str) -> float:
         """Make commits wait for a voter during the rest of the leader lease, and return that time in seconds."""
+        assert self.is_leader, "only a leader's commits wait for holders"
+
+        # The read lease must end before another leader can exist: within the leader lease, and within the time for
+        # which this node itself refuses to vote.
         timing, now = self.timing, self._clock.monotonic()
         seconds = min(self.lease_end() - now, LEASE_SHARE * (timing.election_min - timing.extension + timing.promised))
+
+        # The holder's clock may run slow, so commits wait for it longer than the time that it is told.
         self.holders[name] = max(self.holders.get(name, now), now + seconds / LEASE_SHARE)
         self._leader_contact_at = now  # This node is part of the majority that elects no other, even if it steps down.
         return seconds
@@ -464,31 +531,42 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         """
         nodes = self._peers.nodes
         others = {nodes[name] for name in voters if name != self._own_name}
-        readers = {nodes[name] for name in learners if name != self._own_name}
+        learning = {nodes[name] for name in learners if name != self._own_name}
+
+        # The reports of fast commit and the cached lease rest on a majority of the former voters.
         self.voters = frozenset(voters)
         self._stored.clear()
         self._lease_known_until = 0.0
         self.is_voter = self._own_name in voters
+
+        # A new peer is first offered the end of the log, and answers where its own log ends. It starts as if it had
+        # just answered, or a leader would step down before it could.
         now = self._clock.monotonic()
         next_index, match_index = self._SyncObj__raftNextIndex, self._SyncObj__raftMatchIndex
-        for node in others | readers:
+        for node in others | learning:
             if node not in next_index:
                 next_index[node] = self._log.last_index + 1
                 match_index[node] = 0
             self._SyncObj__lastResponseTime.setdefault(node, now)
             if self._peers.is_connected(node.id):
                 self._SyncObj__connectedNodes.add(node)
-        for node in [node for node in next_index if node not in others and node not in readers]:
+
+        # Forget the peers that have left, so that nothing of theirs counts for a later member with the same name.
+        for node in [node for node in next_index if node not in others and node not in learning]:
             del next_index[node], match_index[node]
             self._SyncObj__connectedNodes.discard(node)
             self._SyncObj__lastResponseTime.pop(node, None)
             self._stall_adjusted.pop(node, None)
             self.replication.forget_in_flight(node.id)
+
+        # pysyncobj sends the log to its "read-only nodes" without counting them, which is what learners need.
         self._SyncObj__otherNodes = others
-        self._SyncObj__readonlyNodes = readers
+        self._SyncObj__readonlyNodes = learning
         self.replication.voters = others
-        self.replication.members = sorted(others | readers, key=NAME)
+        self.replication.members = sorted(others | learning, key=NAME)
         self._pre_votes = {name: since for name, since in self._pre_votes.items() if name in voters}
+
+        # pysyncobj always counts a leader toward the majority, so a node without a vote cannot lead.
         if self.is_leader and not self.is_voter:
             self.step_down()
 
@@ -501,8 +579,13 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         node = self._peers.nodes.get(name)
         if not self.is_leader or node not in self._SyncObj__otherNodes:
             return False
+
+        # A successor that lacks entries would not get this node's vote. One that is elected early would not know of the
+        # read leases, and would commit entries that their holders lack.
         if self.matched_index(name) != self._log.last_index or self.holders:
             return False
+
+        # The successor's vote requests bypass stickiness, so the lease must end before the message leaves.
         self._lease_given_up_in = self.raftCurrentTerm
         self._peers.send(node, {"type": "timeout_now", "term": self.raftCurrentTerm})
         return True
@@ -522,19 +605,21 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         configuration = self._getConf()
         configuration.leaderFallbackTimeout = timing.election_min + timing.heartbeat - timing.extension / 2
         configuration.appendEntriesPeriod = timing.heartbeat
-        self._lease_known_until = 0.0
+        self._lease_known_until = 0.0  # the cached expiry was computed from the former timeouts
 
     def begin_after(self, index: int) -> None:
         """Reset the commit state after catch-up: the log now starts at the committed entry `index`.
 
         A feed has supplied that entry's events and all earlier ones.
         """
+        assert index <= self._log.last_index, "the log has been restarted at the entry, or already had it"
         self.committed_index = max(self.committed_index, index)
         self._SyncObj__raftCommitIndex = self.committed_index
         self._SyncObj__raftLastApplied = self.committed_index
 
     def awaken(self) -> None:
         """Expect an election, because the members have been stopped or paused on purpose. That time is not a stall."""
+        # `_compensate_for_stall` now takes the present silence for one that it has already excused.
         self._leader_contact_adjusted = self._leader_contact_at
         self._waking_until = self._clock.monotonic() + self.timing.election_max
 
@@ -543,13 +628,14 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         if self._SyncObj__raftState == _FOLLOWER:
             timing = self.timing
             due = max(self._leader_contact_at + timing.election_min, self._clock.monotonic())
-            due += timing.heartbeat * self.is_witness
+            due += timing.heartbeat * self.is_witness  # a full member goes first
             self._SyncObj__raftElectionDeadline = min(self._SyncObj__raftElectionDeadline, due)
 
     def renew(self) -> None:
         """Start an election for the next term if this leader gave up its lease for a transfer that failed."""
         if self.is_leader and self._lease_given_up_in == self.raftCurrentTerm:
             self.step_down()
+            # This makes pysyncobj's next election skip the pre-vote, with forced vote requests.
             self._SyncObj__transferInProgress = True
             self._SyncObj__raftElectionDeadline = 0.0
 
@@ -561,10 +647,15 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         kind = message["type"]
         if self.abstains:
             return False
+
+        # The cluster has a leader, so any election that was being prepared is over.
         if kind == "append_entries" and message["term"] >= self.raftCurrentTerm:
             self._leader_contact_at = now
             self._pre_votes.clear()
             self._yielding_to.clear()
+
+        # pysyncobj would adopt the term of any vote request, so a request that must not depose the leader is dropped
+        # here.
         if kind == "request_vote":
             is_due = bool(message.get("forced")) or not self._sticks(now)
             return is_due and self.may_elect(message["term"], (message["last_log_term"], message["last_log_index"]))
@@ -582,20 +673,28 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         if not self.is_voter:
             return False
         others = self._SyncObj__otherNodes
-        # A member that may not be elected still asks for pre-votes, which makes a better one start sooner.
         is_eligible = self.may_elect(self.raftCurrentTerm + 1, self.last())
         if not others:
             return is_eligible
+
+        # The leader has asked for this election and has given up its lease, so it needs no pre-vote.
         if self._SyncObj__transferInProgress and is_eligible:
             self._forced_term = self.raftCurrentTerm + 1
             return True
+
+        # A candidate votes for itself, which stickiness forbids like any other vote.
         now = self._clock.monotonic()
         if self._sticks(now):
             return False
+
+        # Start the election if a majority, including this node, has recently granted its pre-vote.
         granted = sum(1 for since in self._pre_votes.values() if now - since < self.timing.election_min)
         if granted + 1 > (len(others) + 1) / 2 and is_eligible:
             self._pre_votes.clear()
             return True
+
+        # Otherwise ask again, once per heartbeat interval. A member that may not be elected asks too, which makes a
+        # better one start sooner.
         if now >= self._pre_vote_due and now >= self._yields_until:
             self._pre_vote_due = now + self.timing.heartbeat
             question = {"type": "pre_vote", "term": self.raftCurrentTerm + 1, "last": self.last()}
@@ -612,24 +711,30 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         """
         now = self._clock.monotonic()
         term, last = message["term"], tuple(message["last"])
-        taken = term < self.raftCurrentTerm or (
-            term == self.raftCurrentTerm and self._SyncObj__votedForNodeId not in (None, node.id)
-        )
-        campaigning = now < self._pre_vote_due
         if self._sticks(now):
             return
-        if taken:
+
+        has_voted_for_another = self._SyncObj__votedForNodeId not in (None, node.id)
+        if term < self.raftCurrentTerm or (term == self.raftCurrentTerm and has_voted_for_another):
             # The candidate is unaware of this term and would keep asking for it, though it may have the only log that
             # can win.
             self._peers.send(node, {"type": "stale_term", "term": self.raftCurrentTerm})
             return
+
+        # Refuse a candidate that would not get the real vote (Raft §5.4.1).
         if last < self.last() or not self.may_elect(term, last):
             if now < self._waking_until:  # a client is waiting at a member that cannot win
                 self.hasten_election()
             return
-        if campaigning and not self.is_witness and (last, node.id) < (self.last(), self._own_name):
+
+        # Of two simultaneous candidates, the better one does not answer. A witness always yields to a full member.
+        is_campaigning = now < self._pre_vote_due
+        if is_campaigning and not self.is_witness and (last, node.id) < (self.last(), self._own_name):
             return
-        is_deaf = self.timing.extension and node.id == self.leader_name  # That is why leaders usually step down.
+
+        # Pause this node's own campaign, except for the former leader. That has usually stepped down because it
+        # receives nothing, and with the extended timeouts between regions, waiting for it would take long.
+        is_deaf = self.timing.extension and node.id == self.leader_name
         if not is_deaf and now - self._yielding_to.setdefault(node.id, now) < self.timing.election_min:
             self._yields_until = now + 2 * self.timing.heartbeat
         self._peers.send(node, {"type": "pre_vote_granted", "term": term})
@@ -643,6 +748,9 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         """Bring the next election forward, as far as stickiness allows, if the leader's connection was lost."""
         if name != self.leader_name or self.is_leader:
             return
+
+        # All followers lose the connection at the same time. A random delay keeps them from splitting the vote, and a
+        # witness's delay exceeds that of any full member.
         timing = self.timing
         spread = (timing.election_max - timing.election_min) / 4
         due = self._leader_contact_at + timing.election_min + spread * (self._chance.random() + 2 * self.is_witness)
@@ -659,19 +767,25 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         if kind == "request_vote" and message["term"] == self._forced_term:
             message["forced"] = True
         elif kind == "append_entries":
+            # The closed timestamp covers the leader's whole log, including entries that this message does not carry.
             message["closed"] = (self._log.last_index, self.close_time())
+
+            # Followers may now commit these entries by themselves, so strong reads must cover them (`read_index`).
             if self.holders:
                 message["holders"], self._announced_index = sorted(self.holders), self._log.last_index
         elif kind == "next_node_idx":
+            # The leader's lease may rely on the longer election timeout that this node promises.
             if self.timing.promised:
                 message["extension"] = self.timing.promised
         elif kind == "response_vote":
+            # The next leader must not order events below a timestamp that its predecessor has closed.
             message["closed"] = self._newest_closed_us
 
     # ---- overrides of pysyncobj internals ---------------------------------------------------------------------------
 
     @property
     def _SyncObj__newAppendEntriesTime(self) -> float:
+        """Return pysyncobj's time of the next heartbeat. It is kept in `replication`, which sends them."""
         return self.replication.heartbeat_due
 
     @_SyncObj__newAppendEntriesTime.setter
@@ -685,14 +799,28 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         super()._SyncObj__setState(state)
         self.is_leader = state == _LEADER
 
+    def _check_message(self, node: Node, message: Message) -> Check:
+        term, committed, last, was_leader = self.raftCurrentTerm, self.committed_index, self.last(), self.is_leader
+        yield
+        assert self.raftCurrentTerm >= term, "terms only grow"
+        assert self.committed_index == committed, "only a tick commits"
+        if was_leader and self.is_leader:
+            assert (self.raftCurrentTerm, self.last()) == (term, last), "no message changes a leader's term or log"
+
+    @checked_by(_check_message)
     def _SyncObj__onMessageReceived(self, node: Node, message: Message) -> None:
-        pysyncobj.syncobj.monotonicTime = self._clock.monotonic
+        """Handle the kinds of messages that pysyncobj lacks, and pass the others on to it. Hot path."""
+        pysyncobj.syncobj.monotonicTime = self._clock.monotonic  # one process may run several replicas
         kind = message["type"]
         term = self.raftCurrentTerm
         if kind == "append_entries":
+            # pysyncobj would ignore an outdated leader, which would then never learn of the newer term.
             if message["term"] < term:
                 self._peers.send(node, {"type": "stale_term", "term": term})
                 return
+
+            # The reply is sent from within the handlers below. `_SyncObj__sendNextNodeIdx` reads `_quiet` and
+            # `announced` there.
             self._quiet = bool(message.get("quiet"))
             closed = message.get("closed", (0, 0))
             self.announced = (message["term"], closed[0], message["holders"]) if "holders" in message else None
@@ -701,10 +829,11 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
             self._quiet = False
             self.closed(*closed)
         elif kind == "stored":
-            self._stored[node.id] = message["term"], message["index"]
+            self._stored[node.id] = message["term"], message["index"]  # a follower's report for `fast_commit_index`
         elif kind == "pre_vote":
             self._answer_pre_vote(node, message)
         elif kind == "pre_vote_granted":
+            # An answer to a request for an earlier term is outdated.
             if message["term"] == term + 1 and node.id in self.voters:
                 self._pre_votes[node.id] = self._clock.monotonic()
         elif kind == "stale_term":
@@ -712,6 +841,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
                 self._SyncObj__setCurrentTerm(message["term"], None)
                 self.step_down()
         elif kind == "response_vote":
+            # pysyncobj only counts votes, so a repeated one or a learner's must not reach it.
             vote = (message["term"], node.id)
             if node.id in self.voters and vote not in self._votes_counted:
                 self._votes_counted = {each for each in self._votes_counted if each[0] >= term} | {vote}
@@ -721,6 +851,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         else:
             super()._SyncObj__onMessageReceived(node, message)
             if kind == "next_node_idx" and self.is_leader:
+                # pysyncobj has updated the peer's indexes, from which the bytes in flight follow.
                 self.replication.acknowledged(node, bool(message["reset"]))
 
     def _follow(self, node: Node, message: Message) -> bool:
@@ -740,10 +871,15 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
             or self._SyncObj__transferInProgress
         ):
             return False
+
+        # `_admit` has just set the time of the contact, which saves reading the clock again.
         self._SyncObj__raftElectionDeadline = self._leader_contact_at + self._SyncObj__generateRaftTimeout()
         for command, last, term in message["entries"]:
             log.add(command, last, term)
+        # (no reset, the next index, success); the transport holds it until the fsync.
         self._SyncObj__sendNextNodeIdx(node, False, last + 1, True)
+
+        # The leader may have committed entries that this node has not received yet.
         committed = self._SyncObj__leaderCommitIndex = message["commit_index"]
         if committed > self._SyncObj__raftCommitIndex:
             self._SyncObj__raftCommitIndex = min(committed, last)
@@ -752,17 +888,23 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
     def _SyncObj__sendNextNodeIdx(
         self, node: Node, reset: bool = False, nextNodeIdx: int | None = None, success: bool = False
     ) -> None:
+        """Reply to an AppendEntries: acknowledge the entries before `nextNodeIdx`, or ask for those from it on."""
         if success and nextNodeIdx is not None and nextNodeIdx > 1:
+            # The other followers need a holder's report for fast commit. They need that of any other voter only if the
+            # leader and one follower are no majority.
             if self.announced is not None and (self._own_name in self.announced[2] or len(self.voters) > 3):
                 self._report_stored(node, nextNodeIdx - 1)
             if self._quiet:
                 return
         elif reset and nextNodeIdx is not None:
+            # The entry has another term than the leader's. Ask for its whole term again, which saves a round trip per
+            # entry, but not for committed entries, which cannot differ.
             nextNodeIdx = max(self._log.first_of_term(nextNodeIdx), self.committed_index + 1)
         super()._SyncObj__sendNextNodeIdx(node, reset, nextNodeIdx, success)
 
     def _report_stored(self, leader: Node, index: int) -> None:
         """Tell the other followers that this log matches the leader's up to `index`, once that is durable."""
+        # Heartbeats repeat the same index, which needs no second report.
         if self.is_voter and self._stored.get(self._own_name) != (stored := (self.raftCurrentTerm, index)):
             self._stored[self._own_name] = stored
             for node in self.replication.members:
@@ -776,19 +918,24 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         return min([index, *map(self.matched_index, self.holders)])
 
     def _SyncObj__applyLogEntries(self) -> bool:
+        """Advance `committed_index`, which the applier reads. Return False, so that pysyncobj sends nothing for it."""
         committed = self._SyncObj__raftCommitIndex
         if self.holders:
+            # A holder reads locally, so an entry must not become visible anywhere before the holders have it.
             committed = self._stored_by_holders(committed)
         if committed <= self.committed_index:
             return False
+
         self.committed_index = committed
         self._SyncObj__raftLastApplied = committed
         self.replication.commit_update_due = True
         return False
 
     def _SyncObj__onNodeConnected(self, node: Node) -> None:
+        # A client is waiting for the election, so ask the new peer for its pre-vote without delay.
         if self._clock.monotonic() < self._waking_until:
             self._pre_vote_due = 0.0
+
         if node in self._SyncObj__raftNextIndex:
             # Anything sent on the old connection may have been lost. The peer will report where its log ends.
             self._SyncObj__raftNextIndex[node] = self._log.last_index + 1
@@ -798,17 +945,24 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
             self.replication.send_heartbeats()
 
     def _SyncObj__onBecomeLeader(self) -> None:
+        assert self._SyncObj__votedForNodeId == self._own_name, "a candidate has voted for itself"
+
+        # Acknowledgments and leases of an earlier term as leader say nothing about this one.
         self.replication.begin_term()
         self._peers.acknowledged.clear()
         self.holders, self.announced, self._announced_index = {}, None, 0
         self._lease_known_until = 0.0
+
+        # pysyncobj appends a no-op entry. Its commit also commits what earlier leaders have left (Raft §8).
         self._first_of_term = self._log.last_index + 1
         super()._SyncObj__onBecomeLeader()
+        assert self.last() == (self.raftCurrentTerm, self._first_of_term), "the term begins with that entry"
 
     def _SyncObj__tryLogCompaction(self) -> None:
         return
 
     def _SyncObj__generateRaftTimeout(self) -> float:
+        """Return a random election timeout in seconds. A witness's is longer than that of any full member."""
         low, high = self.timing.election_min, self.timing.election_max
         return low + (high - low) * self._chance.random() + high * self.is_witness
 
@@ -816,14 +970,17 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         raise NodeFatal("pysyncobj was asked to order a command of its own")
 
     def _checkCommandsToApply(self) -> None:
+        """On the leader, append the waiting entries to the log and send them. Hot path: ends every tick."""
         if not self.is_leader:
             return
+
         ordered = False
         log = self._log
         is_clean = not log.dirty
         if self._peers.nodes and is_clean:
             # The queued messages reflect only durable state, unlike those that follow, so they can be sent now.
             self._peers.release()
+
         term = self.raftCurrentTerm
         while True:
             entry = self.next_entry()
@@ -834,8 +991,11 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
             self.on_ordered(index, term)
             ordered = True
         replication = self.replication
-        if not replication.next_index:
+        if not replication.next_index:  # there are no peers
             return
+
+        # Sending before the fsync lets the leader's and the followers' disks work in parallel. It must wait if the
+        # queue also holds messages about state that is not durable, or if followers use fast commit.
         if ordered:
             replication.send_ordered()
             sends_before_disk = is_clean and not self.holders  # Raft dissertation §10.2.1
@@ -844,5 +1004,6 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
             if replication.witnesses and replication.send_to_witnesses() and sends_before_disk:
                 self._peers.release()
         elif replication.commit_update_due:
+            # No new entries carry the commit index.
             replication.send_commit_index()
         replication.commit_update_due = False

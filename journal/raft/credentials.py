@@ -20,12 +20,16 @@ def certificate_refusal(name: str, writer: asyncio.StreamWriter) -> str:
     encoded = connection.getpeercert(binary_form=True)
     assert encoded is not None  # the handshake requires a certificate
     extensions = x509.load_der_x509_certificate(encoded).extensions
+
+    # Without this check, any holder of a certificate could speak in the name of any member.
     try:
         names = extensions.get_extension_for_class(x509.SubjectAlternativeName).value.get_values_for_type(x509.DNSName)
     except x509.ExtensionNotFound:
         names = []
     if name not in names:
         return f"the certificate of {name} names only {names}"
+
+    # A database user may have the same name as a member.
     try:
         usages = extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
     except x509.ExtensionNotFound:

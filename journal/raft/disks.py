@@ -38,7 +38,7 @@ class FsyncLatencies:
         self._own = own
         self._own_seconds = own_seconds
         self.own_is_idle = own_is_idle
-        self._reports: dict[str, tuple[float, float]] = {}
+        self._reports: dict[str, tuple[float, float]] = {}  # (latency in seconds, event loop time of the report)
 
     def report_us(self) -> int:
         """Return the latency to report, or -1 if it is high but stale: an idle member would count as slow forever."""

@@ -26,9 +26,11 @@ import asyncio
 import logging
 from collections.abc import Callable, Iterable
 from itertools import count
+from typing import NamedTuple
 
 from journal.errors import NodeFatal
 from journal.event import Fragment, Outcome, Proposal, Verdict, decode_entry, decode_proposal
+from journal.invariants import Check, checked_by
 from journal.raft.messages import Forward, ForwardedProposal, FrameId, Refusal, SideMessage
 from journal.settings import ReplicaSettings
 
@@ -41,6 +43,15 @@ FRAME_ITEMS_MAX = 1024
 
 
 _NOT_SENT = (1 << 62, 0)
+"""The frame of a proposal in the outbox. Its term exceeds any real one, so `term_began` leaves the proposal alone."""
+
+
+class _FragmentSender(NamedTuple):
+    """When and for which term a transaction's last fragment was forwarded, and the callback for its rejection."""
+
+    since: float
+    term: int
+    refused: Callback
 
 
 class _Undecided:
@@ -83,23 +94,26 @@ class Forwarder:
         self._term = term
         self._outbox: list[ForwardedProposal] = []
         self._numbers = count(1)
-        self._bytes = 0
+        self._bytes = 0  # of the undecided proposals
         self.undecided: dict[int, _Undecided] = {}
         self.fragment_bytes = 0
-        self._fragments: dict[int, dict[int, int]] = {}
-        self._fragment_refused: dict[int, tuple[float, int, Callback]] = {}
+        self._fragments: dict[int, dict[int, int]] = {}  # per transaction, the size of each fragment by its number
+        self._fragment_senders: dict[int, _FragmentSender] = {}
 
     def propose(self, txid: int, data: bytes, callback: Callback) -> None:
         """Forward an encoded proposal. `callback` receives the verdict later, never from within this call."""
+        # A proposal is never sent twice. A repetition shares the verdict of the first.
         known = self.undecided.get(txid)
         if known is not None:
             known.callbacks.append(callback)
             return
+
         settings = self._settings
         if len(self.undecided) >= settings.waiting_proposals_max or self._bytes >= settings.waiting_bytes_max:
             reason = f"{len(self.undecided)} forwarded proposals are waiting for a verdict"
             self._loop.call_soon(callback, Verdict(Outcome.OVERLOADED, reason=reason))
             return
+
         self.undecided[txid] = _Undecided(self._loop.time(), len(data), callback)
         self._bytes += len(data)
         self._send(ForwardedProposal(txid, True, data))
@@ -109,7 +123,7 @@ class Forwarder:
         sizes = self._fragments.setdefault(fragment.txid, {})
         self.fragment_bytes += len(data) - sizes.get(fragment.number, 0)  # a client of the port may repeat a fragment
         sizes[fragment.number] = len(data)
-        self._fragment_refused[fragment.txid] = (self._loop.time(), self._term(), refused)
+        self._fragment_senders[fragment.txid] = _FragmentSender(self._loop.time(), self._term(), refused)
         self._send(ForwardedProposal(fragment.txid, False, data))
 
     def send_entry(self, txid: int, data: bytes) -> None:
@@ -124,6 +138,13 @@ class Forwarder:
             if not sizes:
                 self._forget_fragments(fragment.txid)
 
+    def _check_take(self, txid: int) -> Check:
+        yield
+        assert min(self._bytes, self.fragment_bytes) >= 0, "each size is subtracted once"
+        assert self.undecided or not self._bytes, "leaked bytes would end in OVERLOADED"
+        assert self._fragments or not self.fragment_bytes, "leaked bytes would stall large transactions"
+
+    @checked_by(_check_take)
     def take(self, txid: int) -> list[Callback]:
         """Stop tracking a decided transaction and return the callbacks that wait for its verdict."""
         self._forget_fragments(txid)
@@ -146,16 +167,18 @@ class Forwarder:
             if frame is None:
                 self._refuse_fragments(txid, verdict)
             elif txid in self.undecided and self.undecided[txid].frame == frame:
+                # The rejection of another frame is for an earlier attempt, and the present one may still commit.
                 self.refuse([txid], verdict)
 
     def _refuse_fragments(self, txid: int, verdict: Verdict) -> None:
-        if (refused := self._fragment_refused.get(txid)) is not None:
-            self._loop.call_soon(refused[2], verdict)
+        sender = self._fragment_senders.get(txid)
+        if sender is not None:
+            self._loop.call_soon(sender.refused, verdict)
         self._forget_fragments(txid)
 
     def refuse_all(self, verdict: Verdict) -> None:
         """Send `verdict` to all tracked transactions."""
-        self.refuse([*self.undecided, *self._fragment_refused], verdict)
+        self.refuse([*self.undecided, *self._fragment_senders], verdict)
 
     def term_began(self, term: int) -> None:
         """Reject everything that was forwarded for a term before `term` and has not appeared in the log.
@@ -164,11 +187,10 @@ class Forwarder:
         transaction is kept if all its fragments have arrived or its proposal is in flight in this term. The log then
         decides its outcome.
         """
+        # A frame is (term, number).
         lost = [txid for txid, undecided in self.undecided.items() if undecided.frame[0] < term]
         lost += [
-            txid
-            for txid, (_, sent_in, _) in self._fragment_refused.items()
-            if sent_in < term and txid not in self.undecided
+            txid for txid, sender in self._fragment_senders.items() if sender.term < term and txid not in self.undecided
         ]
         if lost:
             self.refuse(lost, Verdict(Outcome.NOT_LEADER, reason="the leader was lost before it ordered the proposal"))
@@ -176,27 +198,32 @@ class Forwarder:
     def expire(self, horizon: float) -> None:
         """Send UNKNOWN to the proposals and fragments that were forwarded before `horizon` (event loop time)."""
         verdict = Verdict(Outcome.UNKNOWN, reason="the leader was lost before this node learned the outcome")
+
+        # The dictionary is in the order of forwarding, so the first recent proposal ends the search.
         old = []
         for txid, undecided in self.undecided.items():
             if undecided.since >= horizon:
                 break
             old.append(txid)
         self.refuse(old, verdict)
-        for txid in [txid for txid, (since, _, _) in self._fragment_refused.items() if since < horizon]:
+
+        for txid in [txid for txid, sender in self._fragment_senders.items() if sender.since < horizon]:
             self._refuse_fragments(txid, verdict)
 
     def _forget_fragments(self, txid: int) -> None:
-        self._fragment_refused.pop(txid, None)
+        self._fragment_senders.pop(txid, None)
         sizes = self._fragments.pop(txid, None)
         if sizes is not None:
             self.fragment_bytes -= sum(sizes.values())
 
     def _send(self, parcel: ForwardedProposal) -> None:
+        """Queue an item. Those of one event loop iteration share a frame, because the cost is per message."""
         if not self._outbox:
             self._loop.call_soon(self._flush)
         self._outbox.append(parcel)
 
     def _flush(self) -> None:
+        """Send the queued items in order, in frames of bounded size. A larger item gets a frame of its own."""
         parcels, self._outbox = self._outbox, []
         leader = self._leader()
         start = size = 0
@@ -208,10 +235,14 @@ class Forwarder:
         self._flush_some(leader, parcels[start:])
 
     def _flush_some(self, leader: str | None, parcels: list[ForwardedProposal]) -> None:
+        """Send one frame, or reject its items if it cannot be sent."""
+        # Each proposal remembers its frame, by which `on_refusal` and `term_began` recognize this attempt.
         frame = term, number = self._term(), next(self._numbers)
         for parcel in parcels:
             if parcel.is_proposal and (undecided := self.undecided.get(parcel.txid)):
                 undecided.frame = frame
+
+        # Nothing has left this node, so the items are certainly not in the log.
         if leader is None or not self._post(leader, Forward(term, parcels, number)):
             verdict = Verdict(Outcome.NOT_LEADER, reason=f"the leader {leader or '(not known)'} cannot be reached")
             for parcel in parcels:
@@ -259,6 +290,9 @@ def unpack(txid: int, is_proposal: bool, data: bytes) -> Proposal | None:
     except (NodeFatal, IndexError) as error:
         # Bad data from a peer does not indicate local corruption, so reject it without stopping the node.
         raise ValueError(str(error)) from error
+
+    # A follower may forward a fragment, or an entry that only discards fragments. Proposals must pass through the
+    # leader's queue, which gives them their timestamp.
     if content is None or (not isinstance(content, Fragment) and content.proposals):
         raise ValueError("only the leader may create this kind of entry")
     return None

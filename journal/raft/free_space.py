@@ -33,6 +33,8 @@ SEEDING_FACTOR = 20
 
 
 class _Report(NamedTuple):
+    """A member's room, with this node's `_spent` and monotonic time when it was reported."""
+
     room_bytes: int
     spent_bytes: int
     at: float
@@ -60,12 +62,15 @@ class FreeSpace:
         self.measure_storage: Callable[[], int] = lambda: UNLIMITED
         self.voters: Callable[[], Collection[str]] = lambda: (own,)
         self.reserve_bytes = self.pacing_bytes = 0
+
+        # `left_bytes` counts down from `_granted_bytes`. The ends of the quota are values of `_spent`.
         self.left_bytes = self._granted_bytes = self._own_bytes = self._quorum_bytes = UNLIMITED
         self.disk_bytes = self._quota_end = self._spare_end = UNLIMITED
-        self._knows_quorum = False
+        self._knows_quorum = False  # whether a majority of the voters has reported
 
     def set_quota(self, room_bytes: int, spare_bytes: int) -> None:
         """Limit the disk space that the next proposals may take: those that add rows, and all of them."""
+        # Move what has been used of the last grant into the total, before the grant is replaced.
         self._spent_bytes = self._spent()
         self._quota_end, self._spare_end = self._spent_bytes + room_bytes, self._spent_bytes + spare_bytes
         self.left_bytes = self._granted_bytes = min(self.left_bytes, room_bytes)
@@ -85,6 +90,7 @@ class FreeSpace:
         self._reports[name] = _Report(room_bytes, self._spent(), self._monotonic())
 
     def _spent(self) -> int:
+        """Return the bytes that this node has ordered since it started. Only differences of it have a meaning."""
         return self._spent_bytes + self._granted_bytes - self.left_bytes
 
     def room_bytes(self, name: str) -> int | None:
@@ -110,7 +116,13 @@ class FreeSpace:
         now = self._monotonic()
         rooms = [own_bytes, *(each.room_bytes for each in self._reports.values() if now - each.at <= FRESH_SECONDS)]
         least = min([room for room in rooms if room > 0], default=0)
-        self.pacing_bytes = least // SEEDING_FACTOR if is_seeding else least if least < 2 * journal_bytes else 0
+
+        if is_seeding:
+            self.pacing_bytes = least // SEEDING_FACTOR
+        elif least < 2 * journal_bytes:
+            self.pacing_bytes = least  # Old events take much of the disk, so pacing gains time to remove them.
+        else:
+            self.pacing_bytes = 0
 
     def is_full(self, name: str) -> bool:
         """Check whether a member is known to have no room."""
@@ -120,14 +132,19 @@ class FreeSpace:
     def refresh(self, *, leads: bool) -> None:
         """Measure this member's room, and recompute `left_bytes`."""
         self._own_bytes = self.measure()
+
+        # A commit needs only a majority, so the limit is the fullest member of the majority with the most room.
         voters = self.voters()
         rooms = sorted((room for room in map(self.room_bytes, voters) if room is not None), reverse=True)
         quorum = rooms[: len(voters) // 2 + 1]
         self._knows_quorum = len(quorum) > len(voters) // 2
         self._quorum_bytes = min(quorum, default=UNLIMITED)
+
         # A leader cannot pause, so it stops where another member would.
         self.disk_bytes = min(self._quorum_bytes, self._own_bytes + self.reserve_bytes // 2 if leads else UNLIMITED)
         self.disk_bytes = min(self.disk_bytes, self.measure_storage())
+
+        # Begin a new grant, from which the leader subtracts its entries until the next call.
         self._spent_bytes = self._spent()
         self.left_bytes = self._granted_bytes = min(self.disk_bytes, self._quota_end - self._spent_bytes)
 
@@ -144,4 +161,6 @@ class FreeSpace:
     @property
     def must_pause(self) -> bool:
         """Check whether this member has used half of its reserve, and the others may go on writing without it."""
-        return self._own_bytes < -self.reserve_bytes // 2 and not (self._knows_quorum and self._quorum_bytes <= 0)
+        # If a quorum is full too, the leader accepts only what frees space, and may need this member to commit it.
+        is_quorum_full = self._knows_quorum and self._quorum_bytes <= 0
+        return self._own_bytes < -self.reserve_bytes // 2 and not is_quorum_full

@@ -57,6 +57,8 @@ def remove_identities(disk: Disk, directory: str) -> None:
 
 
 class _Known(msgspec.Struct, array_like=True):
+    """The content of the identity file."""
+
     own: int
     others: dict[str, int]
     added: dict[str, Added] = msgspec.field(default_factory=dict)
@@ -69,6 +71,7 @@ class _Known(msgspec.Struct, array_like=True):
 
 def _lacks(starts: list[int], start: int) -> bool:
     """Check whether a directory with these latest starts has certainly never had `start`."""
+    # A full list may have dropped the starts before its first.
     return start not in starts and (len(starts) < STARTS_MAX or start > starts[0])
 
 
@@ -109,6 +112,9 @@ class Identities:
         is_later = added > before.added.get(name, FOUNDER)
         if before.others.get(name) == identity and not is_later:
             return ""
+
+        # Trust the first directory under a name, and that of a later addition. It is durable before the peer is
+        # accepted, or a restart would forget which directory has voted.
         if name not in before.others or is_later:
             additions = {**before.added, name: added} if is_later else before.added
             self._save(replace(before, others={**before.others, name: identity}, added=additions))
@@ -145,12 +151,14 @@ class Identities:
 
     def add_start(self, now_us: int) -> None:
         """Record that a new process uses this directory."""
+        # The clock may have gone back, and the list must stay in order.
         start = max(now_us, max(self.starts, default=0) + 1)
         self._try_to_save(replace(self._known, starts=[*self.starts, start][-STARTS_MAX:]))
 
     def has_forgotten(self, seen: tuple[int, int]) -> bool:
         """Check whether a peer's `last_start_of` this member is one that this directory does not know."""
-        return seen[0] == self.own and _lacks(self.starts, seen[1])
+        identity, start = seen
+        return identity == self.own and _lacks(self.starts, start)
 
     def compare_starts(self, name: str, starts: list[int], seen: tuple[int, int]) -> bool:
         """Remember the newest of a peer's `starts`. Return whether `seen` newly exposes this directory as an old copy.
@@ -158,11 +166,17 @@ class Identities:
         Raises:
             OSError: That could not be recorded.
         """
-        known, (identity, start) = self._known, self.last_start_of(name)
-        # A start that the peer has forgotten is kept until the peer has learned of it.
+        known = self._known
+        identity, start = self.last_start_of(name)
+
+        # Record the peer's newest start, and drop those of former members. A start that the peer has forgotten is the
+        # evidence against it, so it is kept until the peer has learned of it.
         if starts and name in known.others and (identity != known.others[name] or not _lacks(starts, start)):
             kept = {each: last for each, last in known.last_starts.items() if each in known.others}
             self._try_to_save(replace(known, last_starts={**kept, name: (known.others[name], starts[-1])}))
+
+        # Adopt the forgotten start, so that the same evidence does not count again after this member has caught up.
+        # Both changes are one write.
         if not self.has_forgotten(seen):
             return False
         self._save(replace(self._known, starts=sorted([*self.starts, seen[1]])[-STARTS_MAX:], has_gone_back=True))
@@ -174,10 +188,13 @@ class Identities:
 
     def end_going_back(self) -> None:
         """Record that this directory has nothing more to catch up on."""
-        self._try_to_save(caught_up := replace(self._known, has_gone_back=False))
+        # The change holds for this process even if the write fails. The next one would merely catch up again.
+        caught_up = replace(self._known, has_gone_back=False)
+        self._try_to_save(caught_up)
         self._known = caught_up
 
     def _try_to_save(self, known: _Known) -> None:
+        """Save a change that the member can do without. If that fails, the former state stays in effect."""
         try:
             if known != self._known:
                 self._save(known)
@@ -185,5 +202,6 @@ class Identities:
             logger.warning("could not write %s: %s", self._path, error)
 
     def _save(self, known: _Known) -> None:
+        """Write first and adopt afterward, so that no peer is told what a restart would forget. Raises OSError."""
         write_file(self._disk, self._path, encode_checked(known))
         self._known = known

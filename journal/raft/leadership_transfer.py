@@ -43,7 +43,9 @@ TransferCallback = Callable[[Verdict | None], None]
 """Receives None once this node is no longer the leader, or a Verdict with the reason why the transfer failed."""
 
 _RETRY_SECONDS = 10.0
+"""The minimum interval between automatic transfers. Ordering pauses during each attempt."""
 _TENURE_SECONDS_MIN = 2.0
+"""How long a full member leads before it considers an automatic transfer."""
 _SLOWER_SECONDS = 3.0
 _RECOVERED_SECONDS = 30.0
 _LARGE_SECONDS_MAX = 60.0
@@ -84,10 +86,10 @@ class Transfer:
         self._has_large = has_large
         self._waits_since = 0.0  # start of the wait for large transactions; 0 if not waiting
         self._target = ""
-        self._asked = False
+        self._asked = False  # whether the successor has been sent `timeout_now`
         self._deadline = 0.0
         self._callback: TransferCallback | None = None
-        self._led_since = 0.0
+        self._led_since = 0.0  # 0 if this node does not lead
         self._tried_at = -1e9
         self._slower_since = 0.0
         """Time since which another member's disk has been clearly faster; 0 if it is not."""
@@ -107,7 +109,10 @@ class Transfer:
             if callback is not None:
                 callback(Verdict(Outcome.NOT_LEADER, reason=reason))
             return
+
+        assert self._callback is None, "the previous transfer has been answered"
         self._target, self._callback, self._asked = target, callback, False
+        # An election between regions takes several round trips.
         self._deadline = self._loop.time() + self._timeout + 2 * self._consensus.timing.extension
         self.holding = True
         self.step()
@@ -116,12 +121,15 @@ class Transfer:
         """Advance the transfer in progress. The driver calls this in every iteration while `holding` is set."""
         if not self.holding:
             return
+
         if not self._consensus.is_leader:
             self._end(None)
         elif self._loop.time() > self._deadline:
             self._end(Verdict(Outcome.NOT_LEADER, reason=f"{self._target} did not take over within {self._timeout} s"))
+            # The lease cannot return in this term, because the successor may still start its election.
             self._consensus.renew()
         elif not self._asked:
+            # This fails, and is tried again, until the successor has the whole log and no read lease is left.
             self._asked = self._consensus.transfer_leadership(self._target)
 
     def on_timer(self, quieter: str = "") -> None:
@@ -134,28 +142,21 @@ class Transfer:
         if not self._consensus.is_leader:
             self._led_since = self._slower_since = self._waits_since = 0.0
             return
+
+        # The disks are compared on every call, because a disk must be slower without interruption.
         self._led_since = self._led_since or now
         quicker = self._compare_disks(now)
-        settled = self._consensus.is_witness or now - self._led_since > _TENURE_SECONDS_MIN
-        if self.holding or not settled or now - self._tried_at < _RETRY_SECONDS:
+
+        # A new leader first collects its peers' reports. A witness serves no clients, so it leaves without delay.
+        is_settled = self._consensus.is_witness or now - self._led_since > _TENURE_SECONDS_MIN
+        if self.holding or not is_settled or now - self._tried_at < _RETRY_SECONDS:
             return
-        prefers = self._preferred != self._own and now - self._preferred_slow_at > _RECOVERED_SECONDS
-        wanted = quicker or (self._preferred if prefers else "")
-        if not (wanted or self._preferred or self._disks.is_slow(quieter)):
-            wanted = quieter
-        if self._space.is_full(wanted) or self.has_wrong_clock(wanted):
-            wanted = quicker = ""
-        if self.has_wrong_clock(self._own) and not self._is_caught_up(wanted):
-            successor = self._best_successor()
-            is_unfit = self._is_witness(successor) or self._space.is_full(successor) or self.has_wrong_clock(successor)
-            wanted, quicker = "" if is_unfit else successor, ""
-        if self._space.is_full(self._own) and not wanted:
-            successor = self._best_successor()
-            wanted = "" if self._is_witness(successor) or self._space.is_full(successor) else successor
-        if self._consensus.is_witness and not self._is_caught_up(wanted):
-            wanted = self._best_successor()
+
+        wanted, quicker = self._choose_successor(now, quicker, quieter)
         if not (wanted and self._has_large()):
             self._waits_since = 0.0  # A wait that ends without a transfer must not shorten the next one.
+
+        # Ordering pauses until the successor has the whole log, so it must be nearly there.
         if wanted and self._is_caught_up(wanted) and not self._reason_against(wanted) and not self._waits(now):
             self._tried_at = now
             if quicker:
@@ -167,6 +168,33 @@ class Transfer:
                 )
             self.begin(wanted, None)
 
+    def _choose_successor(self, now: float, quicker: str, quieter: str) -> tuple[str, str]:
+        """Return the member that should lead instead, or "", and `quicker` unless it has been ruled out."""
+        # A faster disk comes first, then the operator's preference. The quieter region counts only without either.
+        prefers = self._preferred != self._own and now - self._preferred_slow_at > _RECOVERED_SECONDS
+        wanted = quicker or (self._preferred if prefers else "")
+        if not (wanted or self._preferred or self._disks.is_slow(quieter)):
+            wanted = quieter
+
+        # Such a member would only hand the leadership on again.
+        if self._space.is_full(wanted) or self.has_wrong_clock(wanted):
+            wanted = quicker = ""
+
+        # A leader with a wrong clock or a full disk leaves even if no member is wanted, but only for a better one.
+        if self.has_wrong_clock(self._own) and not self._is_caught_up(wanted):
+            successor = self._best_successor()
+            is_unfit = self._is_witness(successor) or self._space.is_full(successor) or self.has_wrong_clock(successor)
+            wanted = "" if is_unfit else successor
+            quicker = ""
+        if self._space.is_full(self._own) and not wanted:
+            successor = self._best_successor()
+            wanted = "" if self._is_witness(successor) or self._space.is_full(successor) else successor
+
+        # A witness leaves for any member that can take over.
+        if self._consensus.is_witness and not self._is_caught_up(wanted):
+            wanted = self._best_successor()
+        return wanted, quicker
+
     def _waits(self, now: float) -> bool:
         """Check whether an automatic transfer should keep waiting for large transactions."""
         may_wait = self._has_large() and not self._consensus.is_witness
@@ -176,25 +204,33 @@ class Transfer:
     def _compare_disks(self, now: float) -> str:
         """Return the member that should lead because this node's disk has been slower for long enough, or ""."""
         disks, own = self._disks, self._own
+        # This keeps the leadership from returning to the preferred leader while its disk is slow.
         if disks.is_slower(self._preferred, than=own):
             self._preferred_slow_at = now
+
+        # An idle node's latency is stale, and delays no commit.
         if disks.own_is_idle() or not disks.is_slow(own):
             self._slower_since = 0.0
             return ""
+
+        # A witness would hand the leadership back, and an equally slow disk gains nothing.
         successor = self._best_successor()
         if self._is_witness(successor) or not disks.is_slower(own, than=successor):
             self._slower_since = 0.0
             return ""
+
         self._slower_since = self._slower_since or now
         return successor if now - self._slower_since >= _SLOWER_SECONDS else ""
 
     def _end(self, result: Verdict | None) -> None:
+        # Reset the state first, because the callback may begin another transfer.
         callback, self._callback = self._callback, None
         self.holding = False
         if callback is not None:
             callback(result)
 
     def _reason_against(self, target: str) -> str:
+        """Return the reason why no transfer to `target` can begin now, or ""."""
         if not self._consensus.is_leader:
             return "this node is not the leader"
         if self.holding:
@@ -229,7 +265,7 @@ class Transfer:
             for member in configuration.members
             if member.voter and member.name != self._own
         ]
-        return max(candidates, default=("",))[-1]
+        return max(candidates, default=("",))[-1]  # the name comes last, and also breaks ties
 
     def _is_witness(self, name: str) -> bool:
         member = self._membership.configuration.member(name)

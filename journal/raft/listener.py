@@ -70,19 +70,27 @@ class PeerListener:
         if self._is_closed:
             connected.close()
             return
+
+        # The slot is taken before the handshake, so that a connection that never starts one can be evicted.
         connection = _Accepted(connected)
         self._pending.enter(connection, address)
+
+        # The event loop holds only a weak reference to a task.
         task = asyncio.ensure_future(self._serve(connection, address))
         self._serving.add(task)
         task.add_done_callback(self._serving.discard)
 
     async def _serve(self, connection: _Accepted, address: str) -> None:
+        """Wrap a socket in streams, complete the TLS handshake, and run the handler."""
         loop = asyncio.get_running_loop()
+
+        # The handler calls `introduced` when the peer has authenticated, which frees the slot.
         reader = PeerReader(loop=loop)
         reader.introduced = lambda: self._pending.leave(connection)
         accepted: asyncio.Future[asyncio.StreamWriter] = loop.create_future()
         protocol = asyncio.StreamReaderProtocol(reader, lambda _, writer: accepted.set_result(writer), loop)
         timeout = None if self._tls is None else PENDING_SECONDS_MAX
+
         try:
             await loop.connect_accepted_socket(
                 lambda: protocol, connection.connected, ssl=self._tls, ssl_handshake_timeout=timeout
@@ -114,7 +122,7 @@ async def listen(handler: ConnectionHandler, host: str, port: int, tls: ssl.SSLC
     )
     sockets: list[socket.socket] = []
     try:
-        for family, _, _, _, address in dict.fromkeys(found):
+        for family, _, _, _, address in dict.fromkeys(found):  # the resolver may list an address twice
             listening = socket.create_server(address, family=family, backlog=_BACKLOG)
             listening.setblocking(False)
             sockets.append(listening)

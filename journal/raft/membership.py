@@ -55,8 +55,8 @@ class Membership:
         self._transport = transport
         self._consensus = consensus
         self.version = -1
-        self._known: dict[int, Configuration] = {}
-        self._leaving: dict[str, Peer] = {}
+        self._known: dict[int, Configuration] = {}  # the configurations in the log, by index
+        self._leaving: dict[str, Peer] = {}  # removed members that are still sent the log
         self.configuration = base
         self.index = 0
         self.is_alone = False
@@ -66,19 +66,26 @@ class Membership:
         """Switch to the newest configuration in the log. Cheap if it has not changed."""
         if self._log.memberships_version == self.version:
             return
+
         log, before = self._log, self.configuration
         self.version = log.memberships_version
+
+        # The newest configuration that compaction has removed from the log now precedes the log.
         compacted = [index for index in self._known if index < log.first_index]
         if compacted:
             self._base = self._known[max(compacted)]
+
+        # Read all of them again, because a truncation may have replaced an entry at a known index.
         self._known = {index: decode_configuration(log.entry(index)[0]) for index in log.memberships}
         self.index = max(self._known, default=0)
         self.configuration = self._known.get(self.index, self._base)
         self.is_alone = [member.name for member in self.configuration.members] == [self._own.name]
+
         for member in before.members:
             if self.configuration.member(member.name) is None and member.name != self._own.name:
                 # Keep replicating to a removed member until the change commits, so that it learns of its removal.
                 self._leaving[member.name] = self._address(member)
+
         returned = [name for name in self._leaving if self.configuration.member(name) is not None]
         if returned:
             # A re-added member may have lost its data, so its predecessor's acknowledgments must not count for it.
@@ -91,7 +98,7 @@ class Membership:
         """Set the configuration that precedes the log's first entry, after the log has been reset."""
         self._base = base
         self._known.clear()
-        self.version = -1
+        self.version = -1  # this makes `refresh` run
         self.refresh()
 
     def at(self, index: int) -> Configuration:
@@ -128,14 +135,20 @@ class Membership:
         return self._addresses.get(member.name, member.peer)
 
     def _use(self, without: Collection[str] = ()) -> None:
+        """Give the configuration to the transport and to Raft, as if it lacked the members in `without`."""
         configuration, own = self.configuration, self._own.name
         present = [member for member in configuration.members if member.name not in without]
+
+        # The transport comes first, because Raft takes its node objects from there.
         peers = [self._address(member) for member in present if member.name != own]
         leaving = [peer for name, peer in self._leaving.items() if configuration.member(name) is None]
         self._transport.set_peers(peers + leaving)
+
         member = configuration.member(own)
         self._consensus.is_witness = member is not None and member.witness
         self._consensus.replication.witnesses = frozenset(each.name for each in configuration.members if each.witness)
+
+        # Members that are leaving get the log like learners, and count toward no majority.
         self._consensus.adopt(
             [member.name for member in present if member.voter],
             [*(member.name for member in present if not member.voter), *(peer.name for peer in leaving)],

@@ -23,6 +23,7 @@ from typing import Protocol
 from pysyncobj.node import Node
 
 from journal.environment import WallClock
+from journal.invariants import Check, checked_by
 from journal.log.raft_log import Entry, RaftLog
 from journal.raft.transport import PeerTransport
 
@@ -102,10 +103,11 @@ class Replication:
         self._leader = leader
         self._batch_bytes = batch_bytes
         self._in_flight_max = bytes_in_flight_max
+        # Per peer, (last index, bytes) of each unacknowledged message.
         self._in_flight: dict[str, deque[tuple[int, int]]] = {}
         self._in_flight_bytes: dict[str, int] = {}
-        self._notified_index: dict[str, int] = {}
-        self._sent: dict[str, float] = {}
+        self._notified_index: dict[str, int] = {}  # the commit index that each peer was last sent
+        self._sent: dict[str, float] = {}  # when each witness was last sent a message
         self.timing = timing
         self.next_index: dict[Node, int] = {}
         self.match_index: dict[Node, int] = {}
@@ -150,6 +152,7 @@ class Replication:
 
     def send_all(self) -> None:
         """Send each connected peer the entries that it lacks, or else a heartbeat."""
+        # pysyncobj also calls this when it becomes the leader. Only a real heartbeat needs a reply from every peer.
         now = self._clock.monotonic()
         is_heartbeat = now > self.heartbeat_due
         self.heartbeat_due = now + self.timing.heartbeat
@@ -162,11 +165,16 @@ class Replication:
         """Send a peer its missing entries, up to the in-flight limit, or only the commit index if none can be sent."""
         log, next_index = self._log, self.next_index
         first = next_index[node]
+
+        # A message names the term of the entry before its first, so that entry must still be in the log too.
         if first <= log.first_index:
             # Keep sending heartbeats, or the peer would start an election.
             self.on_behind(node.id)
             self._append(node, log.last_index + 1, [])
             return
+
+        # Send without waiting for replies (pipelining). If a message is lost, the peer rejects the next one, and
+        # pysyncobj moves `next_index` back.
         sent = False
         while first <= log.last_index:
             room = self._in_flight_max - self._in_flight_bytes.get(node.id, 0)
@@ -175,8 +183,9 @@ class Replication:
             entries = log.entries_within(first, min(self._batch_bytes, room))
             self._append(node, first, entries)
             self._count_in_flight(node.id, entries)
-            first = next_index[node] = entries[-1][1] + 1
+            first = next_index[node] = entries[-1][1] + 1  # an entry is (command, index, term)
             sent = True
+
         if not sent:
             # Only the commit index is new. An up-to-date peer need not reply, because the next heartbeat or entry
             # requests a reply anyway.
@@ -189,6 +198,8 @@ class Replication:
         if now > self.heartbeat_due:
             self.send_all()
             return
+
+        # New entries serve as a heartbeat, because the peers acknowledge them.
         self.heartbeat_due = now + self.timing.heartbeat
         connected, witnesses = self.connected, self.witnesses
         for node in self.members:
@@ -221,6 +232,8 @@ class Replication:
         for node in self.members:
             if node not in connected:
                 continue
+
+            # A peer that lacks entries, such as a witness whose delay has ended, gets the commit index with them.
             if self.next_index[node] <= self._log.last_index:
                 if not self._may_wait(node, now):
                     self._send(node, False)
@@ -237,9 +250,14 @@ class Replication:
         """
         if node.id not in self.witnesses:
             return False
+
+        # The delay counts from the last message, so a witness of an idle cluster gets the first entry immediately.
         left = self._sent.get(node.id, 0.0) + WITNESS_SECONDS - now
         if left < _DELAY_SECONDS_MIN:
             return False
+
+        # The leader and the full members that have every committed entry must be a majority, or commits would wait for
+        # the delay.
         match_index, committed = self.match_index, self._leader.committed_index
         others, connected = self.voters, self.connected
         keeping_up = 0
@@ -248,10 +266,19 @@ class Replication:
                 keeping_up += 1
         if keeping_up < (len(others) + 1) // 2:
             return False
+
         self.on_waiting(left)
         return True
 
+    def _check_append(self, node: Node, first: int, entries: list[Entry], *, quiet: bool = False) -> Check:
+        assert [index for _, index, _ in entries] == list(range(first, first + len(entries))), "entries are contiguous"
+        assert not entries or entries[-1][2] <= self._leader.raftCurrentTerm, "no entry is from a later term"
+        assert not (quiet and entries), "entries need an acknowledgment"
+        yield
+
+    @checked_by(_check_append)
     def _append(self, node: Node, first: int, entries: list[Entry], *, quiet: bool = False) -> None:
+        """Queue an AppendEntries with `entries`, which begin at the index `first`."""
         message = {
             "type": "append_entries",
             "term": self._leader.raftCurrentTerm,
@@ -262,11 +289,18 @@ class Replication:
         }
         if quiet:
             message["quiet"] = True
+
         self._notified_index[node.id] = self._leader.committed_index
         if node.id in self.witnesses:
             self._sent[node.id] = self._clock.monotonic()
         self._peers.send(node, message)
 
+    def _check_acknowledged(self, node: Node, reset: bool) -> Check:
+        yield
+        sizes = [size for _, size in self._in_flight.get(node.id, ())]
+        assert self._in_flight_bytes.get(node.id, 0) == sum(sizes), "the total is that of the messages in flight"
+
+    @checked_by(_check_acknowledged)
     def acknowledged(self, node: Node, reset: bool) -> None:
         """Update flow control after a peer's reply to AppendEntries.
 
@@ -274,16 +308,21 @@ class Replication:
             reset: Whether the peer rejected the entries, because its log conflicts or lacks the preceding entry.
         """
         if reset:
+            # The peer will reject all later messages in flight too. Send again in the next tick, unless the entries
+            # have been compacted: that would only repeat the rejection without pause.
             self.forget_in_flight(node.id)
             if self.next_index.get(node, 0) > self._log.first_index:
                 self.send_heartbeats()
             return
+
         sent = self._in_flight.get(node.id)
         if sent:
             matched = self.match_index.get(node, 0)
             full = self._in_flight_bytes[node.id] >= self._in_flight_max
             while sent and sent[0][0] <= matched:
                 self._in_flight_bytes[node.id] -= sent.popleft()[1]
+
+            # The limit has held entries back, which can now be sent.
             if full and self._in_flight_bytes[node.id] < self._in_flight_max:
                 self.send_heartbeats()
 

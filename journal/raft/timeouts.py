@@ -41,7 +41,7 @@ class TimeoutExtension:
         self._settings = settings
         self._monotonic = monotonic
         self._path = path = f"{settings.directory}/{FILE_NAME}"
-        self._next_at = 0.0
+        self._next_at = 0.0  # `follow` changes nothing before this monotonic time
         self.seconds = self.promised_seconds = 0.0
         with fatal_io(f"cannot read {path}"):
             try:
@@ -57,13 +57,22 @@ class TimeoutExtension:
         exact, now = min(ROUND_TRIPS * round_trip_seconds, EXTENSION_SECONDS_MAX), self._monotonic()
         if now < self._next_at:
             return False
+
+        # Round to whole steps, and ignore small changes, so that jitter does not rewrite the file all the time.
         is_close = abs(exact - self.promised_seconds) < 0.75 * STEP_SECONDS
         wanted = self.promised_seconds if is_close else round(exact / STEP_SECONDS) * STEP_SECONDS
+
+        # To shorten the extension, first promise less. The member observes the longer one until the promises that it
+        # has already sent have run out. A later call then stores and adopts the shorter one.
         if wanted < self.promised_seconds:
-            self.promised_seconds, self._next_at = wanted, now + self._settings.election_seconds_min + self.seconds
+            self.promised_seconds = wanted
+            self._next_at = now + self._settings.election_seconds_min + self.seconds
+            assert self.promised_seconds <= self.seconds, "a member keeps every promise"
             return True
         if wanted == self.seconds == self.promised_seconds:
             return False
+
+        # Write before promising, so that a restarted member still keeps the promise.
         try:
             write_file(self._disk, self._path, encode_checked(wanted))
         except OSError as error:

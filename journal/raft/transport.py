@@ -45,6 +45,7 @@ from pysyncobj.transport import Transport
 from journal.configuration import FOUNDER, Added, Peer
 from journal.environment import CONNECT_SECONDS_MAX, Environment, Listening
 from journal.frames import PeerReader, read_frame, write_frame
+from journal.invariants import Check, checked_by
 from journal.raft.credentials import certificate_refusal
 from journal.raft.messages import History, SideMessage, decode_message, encode_message
 
@@ -67,6 +68,7 @@ _HANDSHAKE_SECONDS_MAX = 10.0
 """The limit for a Raft connection with TLS. An overloaded peer must not spend its CPU time on abandoned handshakes."""
 _RETRY_SECONDS = 0.2
 _TURNED_AWAY_SECONDS = 2.0
+"""The pause before connecting again to a peer that has rejected this node. It may only have been behind."""
 _GOODBYE_SECONDS_MAX = 0.5
 """How long to wait for a peer to close its end of a connection. A paused peer never does."""
 _FIELDS: dict[str, dict[str, type]] = {
@@ -166,12 +168,18 @@ def is_well_formed(message: Message) -> bool:
     fields = _FIELDS.get(named) if type(named) is str else None
     if fields is None:
         return False
+
+    # The types must match exactly, because `isinstance` would accept a bool as an int.
     for name, kind in fields.items():
         if type(message.get(name)) is not kind:
             return False
+
+    # An entry is (command, index, term). The log reads the first byte of a command as its kind.
     for entry in message.get("entries", ()):
         if len(entry) != 3 or type(entry[0]) is not bytes or not entry[0] or type(entry[1]) is not int:
             return False
+
+    # These pairs, and the optional fields after them, are Boreal's additions.
     for pair in (message.get("closed"), message.get("last")):
         if isinstance(pair, list) and not (len(pair) == 2 and type(pair[0]) is int and type(pair[1]) is int):
             return False
@@ -179,6 +187,8 @@ def is_well_formed(message: Message) -> bool:
         return False
     if "extension" in message and type(message["extension"]) is not float:
         return False
+
+    # pysyncobj would unpickle the content of either field, which can run arbitrary code.
     return "transmission" not in message and "serialized" not in message
 
 
@@ -234,6 +244,8 @@ async def dial(
     is_standing |= purpose == "raft"
     async with asyncio.timeout(_HANDSHAKE_SECONDS_MAX if tls and is_standing else CONNECT_SECONDS_MAX):
         reader, writer = await environment.network.connect(peer.host, peer.port, tls)
+
+    # The history is read only now, because this node may have applied more entries while it was connecting.
     hello = Hello(PROTOCOL_VERSION, cluster, name, purpose, identity, region=region, has_gateway=has_gateway)
     hello.record_format, hello.node_id, hello.window_us = RECORD_FORMAT, node_id, window_us
     hello.history = history() if history is not None else None
@@ -324,12 +336,14 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         self._server_tls = server_tls
         self._client_tls = client_tls
         self._server: Listening | None = None
+
+        # Connections. Each peer has an outbound one, which its dialer keeps open, and an inbound one.
         self._started = False
         self._dialers: dict[str, asyncio.Task[None]] = {}
-        self._ended: set[asyncio.Task[None]] = set()
-        self._inbound: set[asyncio.StreamWriter] = set()
-        self._inbound_of: dict[str, asyncio.StreamWriter] = {}
-        self._hellos: dict[str, Hello] = {}
+        self._ended: set[asyncio.Task[None]] = set()  # cancelled dialers, which `stop` still waits for
+        self._inbound: set[asyncio.StreamWriter] = set()  # all accepted connections
+        self._inbound_of: dict[str, asyncio.StreamWriter] = {}  # the current one of each accepted peer
+        self._hellos: dict[str, Hello] = {}  # the last hello of each peer, which outlasts its connection
         self.region = ""
         self.has_gateway = False
         self.node_id: int | None = None
@@ -339,12 +353,15 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         self._dialed: dict[str, asyncio.StreamWriter] = {}
         """The outbound connections. `_writers` has those that may be used."""
         self._connections: dict[str, int] = {}
+
+        # Raft messages as (peer name, stamp, term, message), and other work for `deliver`.
         self._inbox: deque[tuple[str, float, int, Message]] = deque()
         self._changes: deque[Callable[[], None]] = deque()
         self._outbox: list[tuple[str, float, int, Message]] = []
-        self._answering = 0.0
+        self._answering = 0.0  # the stamp of the message that is being delivered
         self.is_paused = False
         """Whether to drop the Raft messages that arrive (`journal.raft.free_space`)."""
+
         self._term: Callable[[], int] = int
         self._admit: Callable[[str, Message], bool] = lambda name, message: True
         self._annotate: Callable[[Message], None] = lambda message: None
@@ -362,7 +379,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         self.own_history: Callable[[str], History] | None = None
         self.compare: Callable[[str, History], str] = lambda name, history: ""
         self.on_difference: Callable[[str, str], None] = lambda name, difference: None
-        self._refusals: deque[str] = deque(maxlen=PEERS_MAX)
+        self._refusals: deque[str] = deque(maxlen=PEERS_MAX)  # those that have been logged
         self.acknowledged: dict[str, float] = {}
         """Per peer, the monotonic send time in seconds of the newest heartbeat that it has acknowledged."""
         self.extensions: dict[str, float] = {}
@@ -391,6 +408,8 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
     async def start(self) -> None:
         """Start listening and connecting to the peers."""
         self._started = True
+
+        # A single node that has no peer port opens no socket.
         if self._peers or self._own.port:
             self._server = await self._environment.network.listen(
                 self._serve, self._own.host, self._own.port, self._server_tls
@@ -401,15 +420,21 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
     async def stop(self) -> None:
         """Close the listener and all connections, and wait for their handlers to finish."""
         self._started = False
+
+        # End the dialers first, or they would reopen the connections.
         tasks = [*self._dialers.values(), *self._ended]
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
+
         if self._server is not None:
             self._server.close()
         for writer in [*self._writers.values(), *self._inbound]:
             writer.close()
         self._writers.clear()
+
+        # A handler ends when its connection has closed, which may need the peer's cooperation. Abort the connections
+        # that take too long.
         if self._serving:
             await asyncio.wait(self._serving, timeout=_GOODBYE_SECONDS_MAX)
         for writer in self._inbound:
@@ -423,6 +448,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         Connections to remaining peers are kept. Messages from removed peers are discarded, even if already received,
         because a peer that returns under the same name is a different member.
         """
+        # A peer whose address has changed is removed and added again, which restarts its dialer.
         wanted = {peer.name: peer for peer in peers}
         gone = [name for name, peer in self._peers.items() if wanted.get(name) != peer]
         for name in gone:
@@ -433,6 +459,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
                 dialer.cancel()
                 self._ended.add(dialer)
                 dialer.add_done_callback(self._ended.discard)
+
             inbound = self._inbound_of.pop(name, None)
             if name in wanted:
                 self.acknowledged.pop(name, None)
@@ -440,6 +467,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
             if inbound is not None:
                 inbound.close()
             self._forget(name)
+
         for name, peer in wanted.items():
             if name not in self._peers:
                 self._add(peer)
@@ -462,6 +490,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         self._forget(name)
 
     def _forget(self, name: str) -> None:
+        """Discard a peer's undelivered messages, and its support for the lease."""
         self.acknowledged.pop(name, None)
         self._inbox = deque(each for each in self._inbox if each[0] != name)
 
@@ -491,6 +520,9 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         if kind not in _RAFT_MESSAGES or "serialized" in message:
             return False
         self._annotate(message)
+
+        # An acknowledgment echoes the stamp of the AppendEntries that it answers, from which the leader counts its
+        # lease.
         stamp = self._answering if kind == _ACKNOWLEDGEMENT else self._environment.clock.monotonic()
         self._outbox.append((node.id, stamp, self._term(), message))
         return True
@@ -513,10 +545,20 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         """Return whether `deliver` has work to do."""
         return bool(self._inbox or self._changes)
 
+    def _check_deliver(self, after_message: Callable[[], None]) -> Check:
+        term = self._term()
+        yield
+        assert self._term() >= term, "terms only grow"
+        assert self.acknowledged.keys() <= self.nodes.keys(), "a peer that has been removed supports no lease"
+
+    @checked_by(_check_deliver)
     def deliver(self, after_message: Callable[[], None]) -> None:
         """Pass all queued connection changes and messages to pysyncobj, calling `after_message` after each message."""
+        # Connection changes go first. A new connection resets the peer's match index, which would otherwise undo an
+        # acknowledgment that has arrived since.
         while self._changes:
             self._changes.popleft()()
+
         for _ in range(len(self._inbox)):
             if not self._inbox:
                 break  # the rest came from a peer that has just been removed
@@ -524,13 +566,17 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
             node = self.nodes.get(name)
             if node is None:
                 continue
+
             if message["type"] == _ACKNOWLEDGEMENT:
+                # In another term, the same indexes may have named other entries.
                 if term != self._term():
                     continue
+                # The lease rests on the newest heartbeat, and on the extension that was promised with it.
                 if stamp >= self.acknowledged.get(name, 0.0):
                     self.acknowledged[name], self.extensions[name] = stamp, message.get("extension", 0.0)
             elif not self._admit(name, message):
                 continue
+
             self._answering = stamp
             self._onMessageReceived(node, message)
             after_message()
@@ -545,6 +591,8 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         if not self._outbox:
             return
         outbox, self._outbox = self._outbox, []
+
+        # Raft tolerates lost messages, so those that cannot be sent now are dropped and not queued.
         for name, stamp, term, message in outbox:
             writer = self._writers.get(name)
             if writer is None or _is_clogged(writer):
@@ -574,6 +622,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
 
     def may_be_last_with_tables(self, name: str) -> bool:
         """Check whether a peer may have all tables while no other member is known to. Such members serve SQL."""
+        # A witness has no tables. Any other peer may have them, unless its hello has shown that it does not serve SQL.
         others = [peer.name for peer in self.peers if peer.name != name]
         is_candidate = any(peer.name == name and not peer.witness for peer in self.peers)
         may_have = is_candidate and (name not in self._hellos or self.has_gateway_at(name))
@@ -601,6 +650,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
     # ---- connections ------------------------------------------------------------------------------------------------
 
     async def _dial(self, peer: Peer) -> None:
+        """Keep an outbound connection to a peer open, until this task is cancelled."""
         while True:
             try:
                 reader, writer = await dial(
@@ -619,8 +669,10 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
                     history=partial(self.own_history, peer.name) if self.own_history is not None else None,
                 )
             except OSError:
+                # It is normal for a peer to be down, so this is not logged.
                 await asyncio.sleep(_RETRY_SECONDS)
                 continue
+
             pause = _RETRY_SECONDS
             try:
                 self._dialed[peer.name] = writer
@@ -638,6 +690,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
             except (OSError, ValueError, msgspec.MsgspecError) as error:
                 logger.info("connection to %s ended: %s", peer.name, error)
             finally:
+                # `set_peers` may have started a new dialer for this name, whose connection must stay.
                 for writers in (self._dialed, self._writers):
                     if writers.get(peer.name) is writer:
                         del writers[peer.name]
@@ -647,13 +700,16 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
 
     def _begin_sending(self, name: str) -> None:
         """Put the outbound connection to a peer into use, if there is a new one and the peer's hello is accepted."""
-        writer, is_accepted = self._dialed.get(name), name in self._inbound_of or self.own_history is None
+        writer = self._dialed.get(name)
+        is_accepted = name in self._inbound_of or self.own_history is None
         if writer is not None and is_accepted and self._writers.get(name) is not writer:
             self._writers[name] = writer
             self._connections[name] = self._connections.get(name, 0) + 1
             self._change(name, True)
 
     def _change(self, name: str, connected: bool) -> None:
+        """Tell pysyncobj of a new or lost outbound connection in the next `deliver`, when no fsync is in flight."""
+
         def notify() -> None:
             node = self.nodes.get(name)
             if node is not None:
@@ -663,38 +719,28 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         self._wake()
 
     async def _serve(self, reader: PeerReader, writer: asyncio.StreamWriter) -> None:
+        """Serve an accepted connection until it ends: check its hello, then read its frames or pass it on."""
+        # `stop` closes these connections and waits for these tasks.
         self._inbound.add(writer)
         task = asyncio.current_task()
         assert task is not None
         self._serving.add(task)
         task.add_done_callback(self._serving.discard)
-        name = ""
+
+        name = ""  # set once the connection is accepted as a peer's Raft connection
         try:
             hello = await read_hello(reader)
-            secured = writer if self._server_tls is not None else None
-            refusal = hello_refusal(hello, self._cluster, ("raft", FEED, CHANNEL), secured)
-            if not refusal and hello.purpose == "raft":
-                answer = self._turned_away(hello)
-                if answer is not None:
-                    refusal = answer.reason
-                    write_frame(writer, _encode(answer))
-                elif hello.window_us != self.window_us:
-                    refusal = (
-                        f"{hello.name} has conflict_window_seconds {hello.window_us / 1e6:g}, this node "
-                        f"{self.window_us / 1e6:g}; members must agree, or they would commit different transactions"
-                    )
-            if refusal:
-                if hello.purpose == CHANNEL:
-                    write_frame(writer, _encode(Welcome(self._own.name, self.region, refusal)))
-                if refusal not in self._refusals:  # a rejected member keeps reconnecting; log it once
-                    logger.warning("refused a peer: %s", refusal)
-                    self._refusals.append(refusal)
+            if self._refuse_if_unacceptable(hello, writer):
                 return
-            reader.introduced()
+            reader.introduced()  # the connection no longer counts as unauthenticated
+
             if hello.purpose != "raft":
-                if accept := self.on_feed if hello.purpose == FEED else self.on_channel:
+                accept = self.on_feed if hello.purpose == FEED else self.on_channel
+                if accept:
                     await accept(hello, reader, writer)
                 return
+
+            # A peer connects again only if it has given up the older connection, which may still look open here.
             name = hello.name
             older, self._inbound_of[name] = self._inbound_of.get(name), writer
             self._hellos[name] = hello
@@ -703,29 +749,64 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
             self._begin_sending(name)
             await reader.frames(lambda frame: self._take(name, writer, frame), self._taken)
         except (asyncio.IncompleteReadError, OSError):
-            return
+            return  # The peer has gone, and will connect again.
         except (msgspec.MsgspecError, ValueError) as error:
             logger.warning("closed a peer's connection: %s", error)
         finally:
             self._inbound.discard(writer)
+            # Only the loss of the current connection suggests that the peer is down.
             if name and self._inbound_of.get(name) is writer:
                 del self._inbound_of[name]
                 self._changes.append(lambda: self._lost(name))
                 self._wake()
             writer.close()
 
+    def _refuse_if_unacceptable(self, hello: Hello, writer: asyncio.StreamWriter) -> bool:
+        """Check a connection's hello, and return whether it is refused. A refusal is logged, and may be answered."""
+        secured = writer if self._server_tls is not None else None
+        refusal = hello_refusal(hello, self._cluster, ("raft", FEED, CHANNEL), secured)
+
+        # A Raft connection must also come from a member. The sender is told why not, because it may have to stop.
+        if not refusal and hello.purpose == "raft":
+            answer = self._turned_away(hello)
+            if answer is not None:
+                refusal = answer.reason
+                write_frame(writer, _encode(answer))
+            elif hello.window_us != self.window_us:
+                refusal = (
+                    f"{hello.name} has conflict_window_seconds {hello.window_us / 1e6:g}, this node "
+                    f"{self.window_us / 1e6:g}; members must agree, or they would commit different transactions"
+                )
+        if not refusal:
+            return False
+
+        if hello.purpose == CHANNEL:  # its sender waits for a `Welcome`
+            write_frame(writer, _encode(Welcome(self._own.name, self.region, refusal)))
+        if refusal not in self._refusals:  # a rejected member keeps reconnecting; log it once
+            logger.warning("refused a peer: %s", refusal)
+            self._refusals.append(refusal)
+        return True
+
     def _take(self, name: str, writer: asyncio.StreamWriter, frame: bytes) -> None:
         """Handle one frame from a peer. Hot path: runs inside the connection's read callback."""
+        # A connection that has been replaced or closed may still have frames in its buffer. They may be from a data
+        # directory that no longer counts.
         if self._inbound_of.get(name) is not writer:
             raise ConnectionAbortedError("the connection has been superseded")
+
+        # A side message does not depend on the disk, so it need not wait for the driver.
         if frame[:1] == _SIDE_FRAME:
             self.on_side_message(name, decode_message(memoryview(frame)[1:]))
             return
+
+        # An error ends the connection, before pysyncobj sees a message that would stop the node.
         if frame[:1] != _RAFT_FRAME:
             raise ValueError(f"frame of unknown kind {frame[:1]!r}")
         stamp, term, message = _decode(memoryview(frame)[1:])
         if not is_well_formed(message):
             raise ValueError(f"invalid Raft message of type {message.get('type')!r}")
+
+        # The leader sends dropped entries again.
         if len(self._inbox) >= INBOX_MESSAGES_MAX or self.is_paused:
             return
         self._inbox.append((name, stamp, term, message))
@@ -752,8 +833,12 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         """Return the rejection for an authenticated peer that is no member, or has the wrong files, or None."""
         if hello.name not in self._peers and not self._admit_provisionally(hello):
             return TurnedAway(self.applied(), f"{hello.name} is not a member of the cluster")
+
+        # The name is a member's, but a new data directory has forgotten that member's votes.
         if hello.identity and (reason := self.identity_refusal(hello.name, hello.identity, hello.added)):
-            return TurnedAway(self.applied(), reason, True)
+            return TurnedAway(self.applied(), reason, is_member=True)
+
+        # Members that have committed different transactions must exchange nothing, also on existing connections.
         if hello.history is not None and (reason := self.compare(hello.name, hello.history)):
             self.disconnect(hello.name)
             return TurnedAway(self.applied(), reason, differs=True)
