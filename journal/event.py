@@ -364,6 +364,7 @@ def encode_block(
         conclusion: True if the entry ends large transactions. It then has either exactly one proposal, whose writes
             were sent in earlier fragments, or only `abandoned` ids.
     """
+    # The proposals were encoded when they were queued, and are copied into the entry as they are.
     buffer = bytearray(_CONCLUSION_HEADER if conclusion else _BLOCK_HEADER)
     raw = [*map(msgspec.Raw, proposals)]
     _encode_into(_RawBlock(leader, timestamp, raw, abandoned), buffer, ENTRY_HEADER_BYTES)
@@ -372,10 +373,11 @@ def encode_block(
 
 def encode_fragment(fragment: Fragment) -> bytes:
     """Build the Raft entry for one fragment."""
+    # The version is the lowest that covers the content, so that older builds reject only what they would misread.
     buffer = bytearray(_CHUNK_HEADER if ends_with_chunk(fragment.packed) else _FRAGMENT_HEADER)
     if any(len(prefix) > RELATION_BYTES for prefix, _ in fragment.relations):
         buffer[:] = _KEYS_HEADER
-    elif fragment.packed.endswith(_STEP_END):
+    elif fragment.packed.endswith(_STEP_END):  # the last byte is the kind of the last write
         buffer[:] = _STEPS_HEADER
     _encode_into(fragment, buffer, ENTRY_HEADER_BYTES)
     return bytes(buffer)
@@ -391,11 +393,14 @@ def decode_entry(entry: bytes) -> Block | Fragment | None:
     kind = entry[0]
     if kind == EntryKind.NO_OP or kind == EntryKind.MEMBERSHIP:
         return None
+
     if len(entry) < ENTRY_HEADER_BYTES or kind not in _OUR_KINDS:
         raise UnknownFormat(f"Raft entry of unknown kind {kind:#x}")
     newer = _CHUNK_VERSION, _KEYS_VERSION, _STEPS_VERSION
     if entry[1] != FORMAT_VERSION and not (kind == EntryKind.FRAGMENT and entry[1] in newer):
         raise UnknownFormat(f"Raft entry of kind {kind:#x} has format version {entry[1]}, expected {FORMAT_VERSION}")
+
+    # The view avoids a copy of an entry that may have megabytes.
     try:
         body = memoryview(entry)[ENTRY_HEADER_BYTES:]
         return _fragment_decoder.decode(body) if kind == EntryKind.FRAGMENT else _block_decoder.decode(body)

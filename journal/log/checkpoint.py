@@ -50,10 +50,12 @@ def load_checkpoint(disk: Disk, directory: str) -> Checkpoint:
     try:
         with reading(path):
             content = read_file(disk, path)
+
+        # The file is overwritten in place, so the end of a longer checkpoint may follow the content.
         end = _LENGTH_BYTES + int.from_bytes(content[:_LENGTH_BYTES], "little")
         return decode_checked(path, content[_LENGTH_BYTES:end], Checkpoint)
     except FileNotFoundError:
-        pass
+        pass  # A new directory has none, nor has one of an earlier release.
     except CorruptData as error:
         logger.warning("%s; the next checkpoint replaces it", error)
     return Checkpoint(NOTHING, LogPoint())

@@ -38,7 +38,7 @@ class CommittedIds:
         self._read = read
         self._slices: list[array[int]] = []  # each is sorted: a quarter of a set's memory, and fast enough to search
         self._count = 0
-        self._after = 0
+        self._after = 0  # the cache covers the commit timestamps with `_after` < commit_ts <= `_through`
         self._through = 0
         self._reading = asyncio.Lock()
         self._forgetting: asyncio.TimerHandle | None = None
@@ -55,12 +55,17 @@ class CommittedIds:
             self._forget_later()
             if self._knows(txid):
                 return True
+
+            # The range must stay contiguous, and reading the part in between would be wasted.
             if self._through < after or self._count > IDS_MAX:
                 self._begin(after)
+
             before = after
             while before < self._after:  # the transaction is older than those looked up so far
                 before = await self._add_slice(before, self._after)
             self._after = min(self._after, after)
+
+            # Extend the range forward only until the transaction is found. Each new slice is the last in the list.
             found = self._knows(txid)
             while self._through < through and not found:
                 if self._count > IDS_MAX:
@@ -76,6 +81,7 @@ class CommittedIds:
         self._after = self._through = after
 
     def _knows(self, txid: int) -> bool:
+        """Check whether the id is cached. The test of the bounds also keeps the bisection within the slice."""
         return any(ids[0] <= txid <= ids[-1] and ids[bisect_left(ids, txid)] == txid for ids in self._slices)
 
     async def _add_slice(self, after: int, through: int) -> int:
@@ -83,26 +89,31 @@ class CommittedIds:
         last = after
         ids: list[int] = []
         for commit_ts, txid in self._read(after, through):
+            # A slice ends only between two timestamps, because the next one begins after `last`.
             if len(ids) >= _SLICE_IDS and commit_ts != last:
                 break
             ids.append(txid)
             last = commit_ts
         else:
-            last = through
+            last = through  # the log has no further event in the range
         self._count += len(ids)
+
+        # Repeated lookups at the end of the log would otherwise leave many tiny slices to search.
         if self._slices and len(self._slices[-1]) + len(ids) <= _SLICE_IDS:
             ids += self._slices.pop()
         if ids:
             self._slices.append(array("q", sorted(ids)))
+
         await asyncio.sleep(0)
         return last
 
     def _forget_later(self) -> None:
+        """Restart the timer that frees the cache when lookups have stopped."""
         if self._forgetting is not None:
             self._forgetting.cancel()
         self._forgetting = asyncio.get_running_loop().call_later(FORGOTTEN_SECONDS, self._forget)
 
     def _forget(self) -> None:
         self._forgetting = None
-        if not self._reading.locked():
+        if not self._reading.locked():  # a lookup in progress relies on its range
             self._begin(0)

@@ -37,6 +37,8 @@ def compress(kind: int, payload: bytes) -> tuple[int, bytes]:
     if len(payload) < PAYLOAD_BYTES_MIN:
         return kind, payload
     smaller: bytes = load_zstd().compress(payload, _LEVEL)
+
+    # Data that is already compressed or encrypted would grow.
     return (kind | COMPRESSED, smaller) if len(smaller) < len(payload) else (kind, payload)
 
 

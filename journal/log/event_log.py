@@ -62,6 +62,7 @@ from journal.event import (
     decode_writes,
     encode_event_body,
 )
+from journal.invariants import Check, checked_by
 from journal.log.committed_ids import CommittedIds
 from journal.log.compression import compress
 from journal.log.event_records import (
@@ -111,6 +112,7 @@ SEGMENT_BYTES_DEFAULT = 64 << 20
 
 _SPARE_NAME = "events-spare.tmp"
 _HEADER_READ_BYTES = 4096
+_BEYOND_ALL_POSITIONS = 1 << 63
 
 
 Part = tuple[Event, bytes]
@@ -143,6 +145,7 @@ class LocatedRecord(NamedTuple):
 
     def events(self, source: str = "event log") -> list[LocatedEvent]:
         """Decode the record's events. Raises CorruptData, whose message names `source`."""
+        # `place` is the boundary after the record, and LSNs count exactly the bytes of the payloads.
         lsn = self.place.lsn - len(self.record.payload)
         events = []
         for own, body in bodies_of(source, self.record):
@@ -216,12 +219,16 @@ class EventLog:
         self._segment_bytes = segment_bytes
         self.files = EventSegments(disk, directory)
         self._segments = self.files.all
+
+        # What is not durable yet, or not even written.
         self._dirty = False
-        self._behind: deque[tuple[int, list[Event] | _QueuedEvent]] = deque()
+        self._behind: deque[tuple[int, list[Event] | _QueuedEvent]] = deque()  # (Raft index, events), in order
         self.large_behind = 0
-        self._reserved = 0
+        self._reserved = 0  # an upper bound on the bytes that `reserve` has promised and that are not written yet
         self._spare = f"{directory}/{_SPARE_NAME}"
         self._has_spare = False
+
+        # The end of the log. Parts of an incomplete event advance only `_part_hash`, `_open_part` and `_lsn`.
         self.position = 0
         self.commit_ts = 0
         self.hash = GENESIS_HASH
@@ -230,8 +237,10 @@ class EventLog:
         self._open_part = 0
         self._lsn = FIRST_LSN  # end of all written data, including parts of an incomplete event
         self._complete_lsn = FIRST_LSN
+
         self.on_append: Callable[[list[LocatedEvent]], None] | None = None
         self.committed_ids = CommittedIds(self.transaction_ids)
+
         disk.make_directory(directory)
         self.timelines = load_timelines(disk, directory)
         self._lsn_offset = self.timelines.offset
@@ -244,6 +253,21 @@ class EventLog:
 
     # ---- appending --------------------------------------------------------------------------------------------------
 
+    def _assert_is_next(self, raft_index: int, position: int) -> None:
+        """Assert that an event directly follows those that are written or queued, and comes from a later entry."""
+        last_index, last_position = self.raft_index, self.position
+        if self._behind:
+            last_index, queued = self._behind[-1]
+            last_position = queued[-1].position if isinstance(queued, list) else queued.position
+        assert raft_index > last_index, "each Raft entry is applied once, in order"
+        assert position == last_position + 1, "positions are contiguous"
+
+    def _check_append_later(self, raft_index: int, events: list[Event]) -> Check:
+        self._assert_is_next(raft_index, events[0].position)
+        assert events[0].commit_ts > self.commit_ts, "commit timestamps increase"
+        yield
+
+    @checked_by(_check_append_later)
     def append_later(self, raft_index: int, events: list[Event]) -> None:
         """Queue the events of one Raft entry, to be appended by `write_behind` or before the next read.
 
@@ -256,6 +280,7 @@ class EventLog:
 
         The Raft entries that `parts` reads must not be compacted until the event has been appended.
         """
+        self._assert_is_next(raft_index, position)
         self._behind.append((raft_index, _QueuedEvent(position, parts, parts())))
         self.large_behind += 1
 
@@ -266,6 +291,7 @@ class EventLog:
 
     def write_some(self) -> bool:
         """Append queued events for a few milliseconds, and return True if more remain."""
+        # Small events are quick, so all up to the next large one are written. Of that, one part is enough for a step.
         behind = self._behind
         while behind and isinstance(behind[0][1], list):
             self._write_next()
@@ -282,16 +308,26 @@ class EventLog:
             event, packed = next(events.unwritten)
             self._append_part(raft_index, event, packed)
             if event.more:
-                return
+                return  # the event stays in the queue until its last part
             self.large_behind -= 1
         self._behind.popleft()
 
+    def _check_append(self, raft_index: int, events: list[Event]) -> Check:
+        previous_hash, lsn = self.hash, self._lsn
+        yield
+        assert (events[0].previous_hash, events[-1].hash) == (previous_hash, self.hash), "the hash chain continues"
+        assert lsn < self._lsn == self._complete_lsn, "the log ends with a complete event"
+        assert self._segments[-1].end <= self._segments[-1].size, "records stay within the allocated space"
+
+    @checked_by(_check_append)
     def append(self, raft_index: int, events: list[Event]) -> None:
         """Append the events of one Raft entry and set their hashes. They are durable only after `fsync`."""
         pieces = chain_events(self.hash, events)
         first, last = events[0], events[-1]
         if first.position != self.position + 1 or last.position != self.position + len(events) or self._open_part:
             raise NodeFatal(f"event log: position {first.position} does not follow {self.position}")
+
+        # The end of the log moves only after the write has succeeded.
         lsn = self._lsn + self._lsn_offset
         self._write(KIND_EVENTS, raft_index, first.position, first.commit_ts, b"".join(pieces))
         self.hash = self._part_hash = last.hash
@@ -299,6 +335,8 @@ class EventLog:
         self.commit_ts = last.commit_ts
         self.raft_index = raft_index
         self._complete_lsn = self._lsn
+
+        # `pieces` has the length, the hash and the body of each event, so every third is a body.
         if self.on_append is not None:
             located = []
             for event, body in zip(events, pieces[2::3], strict=True):
@@ -315,16 +353,21 @@ class EventLog:
     def _append_part(self, raft_index: int, event: Event, packed: bytes) -> None:
         if event.position != self.position + 1 or event.part != self._open_part:
             raise NodeFatal(f"event log: part {event.part} of position {event.position} is out of sequence")
+
+        # The writes stay encoded as they were in the fragment, so a large transaction is not decoded for the log.
         body = encode_event_body(event, msgspec.Raw(packed))
         event.previous_hash = self._part_hash
         event.hash = chain_hash(self._part_hash, body)
         payload = b"".join((len(body).to_bytes(4, "little"), event.hash, body))
         self._write(kind_of_part(event, packed), raft_index, event.position, event.commit_ts, payload)
+
         self._advance(raft_index, event)
 
     def _advance(self, raft_index: int, last: Event) -> None:
         """Move the end of the log past a part or a received record that has been written, and ends with `last`."""
         self._part_hash = last.hash
+
+        # Readers see an event only once it is complete, and recovery would remove its parts before then.
         self._open_part = last.part + 1 if last.more else 0
         if not last.more:
             self.position, self.commit_ts, self.hash = last.position, last.commit_ts, last.hash
@@ -339,18 +382,24 @@ class EventLog:
         Hot path: COMMIT waits for this call, so it writes queued events only if the segment might be too small for all
         outstanding reservations.
         """
+        # Writes do not reduce the total, which keeps them cheap. It is corrected below, when it no longer fits.
         self._reserved += size
         if self._has_room():
             return True
+
         if self.large_behind:  # writing all of it would take too long, so rely on the next segment
             if not self._make_spare():
                 return False
-            self._write_next()
+            self._write_next()  # the writer pays for a step, so that the queue does not grow without end
             return True
+
+        # With nothing queued, only this reservation is outstanding, and it may fit after all.
         self.write_behind()
         self._reserved = size
         if self._has_room():
             return True
+
+        # Allocate the next segment now, while a full disk can still be reported as a verdict.
         try:
             self._roll(size)
         except OSError as error:
@@ -363,6 +412,7 @@ class EventLog:
         """Preallocate the next segment's file for a large event, at full size. Return False if the disk is full."""
         if self._has_spare:
             return True
+
         try:
             file = self._disk.open(self._spare, create=True)
             try:
@@ -370,6 +420,7 @@ class EventLog:
             finally:
                 file.close()
         except OSError as error:
+            # A partly allocated file would take the last free space, and the next start would take it for a spare.
             with contextlib.suppress(FileNotFoundError):
                 self._disk.remove(self._spare)
             if error.errno in DISK_FULL:
@@ -393,6 +444,7 @@ class EventLog:
 
     def fsync(self) -> int:
         """Make all appended events durable and return their last Raft index. May run in another thread."""
+        # Appends continue during the fsync and are not covered by it, so the state is taken before it begins.
         raft_index = self.raft_index
         active = self._segments[-1]
         self._dirty = False
@@ -442,11 +494,14 @@ class EventLog:
         for header in [segment.header for segment in self._segments[1:]]:
             if points and points[-1].lsn >= lsn:
                 break
+
             position = header.next_position
             if not header.open_part:
+                # The previous segment ends with a complete event. It frees nothing if no event precedes this one.
                 if position > self.first_position:
                     points.append(RetentionPoint(position - 1, header.previous_ts, header.lsn + self._lsn_offset))
             elif (points[-1].position if points else 0) < position <= self.position:
+                # The segment begins within a large event, so the previous one can go only with a cut after that event.
                 own, following = self.find("position", position), self.find("position", position + 1)
                 points.append(RetentionPoint(position, own.commit_ts, following.lsn))
         return points
@@ -464,15 +519,29 @@ class EventLog:
 
     def cut_before(self, commit_ts: int) -> EventCut | None:
         """Return the record boundary after the last event before `commit_ts` (µs), or None if none is retained."""
+        # `first` is the first event at or after `commit_ts`.
         first = self.find("time", commit_ts - 1)
         if first.position <= self.first_position:
             return None
+
+        # Find the record that completes the event before it. Starting by LSN skips the other parts of a large event.
         near = self.boundary_near(first.lsn - 1)
         found = next(each for each in self.records(first.position - 1, near) if each.is_complete)
-        own, body = list(bodies_of(self._directory, found.record))[-1]
-        (sequence, offset, lsn), last_ts = found.place, decode_event_head(body).commit_ts
+
+        # The new header describes the log after that record. Like every file, it has the LSN without the offset.
+        last_hash, last_body = list(bodies_of(self._directory, found.record))[-1]
+        last_ts = decode_event_head(last_body).commit_ts
+        sequence, offset, lsn = found.place
         header = SegmentHeader(
-            FORMAT_VERSION, sequence, found.last + 1, last_ts, own, found.record.index, 0, lsn - self._lsn_offset, True
+            FORMAT_VERSION,
+            sequence,
+            next_position=found.last + 1,
+            previous_ts=last_ts,
+            previous_hash=last_hash,
+            raft_index=found.record.index,
+            open_part=0,
+            lsn=lsn - self._lsn_offset,
+            is_cut=True,
         )
         return EventCut(RetentionPoint(found.last, last_ts, lsn), header, offset, self.files.repairs_count)
 
@@ -482,8 +551,11 @@ class EventLog:
         `end_cut` then removes the events. No others may be removed in between. Both steps raise OSError, for example if
         the disk is full, and the log stays usable.
         """
+        # A repair may have moved the records, so the cut's offset may no longer be a boundary.
         if cut.repairs_count != self.files.repairs_count:
             raise OSError(errno.EAGAIN, "a segment of the event log has just been repaired")
+
+        # The copy would miss whatever is appended to the segment in the meantime.
         self.finish_segment(cut.header.sequence)
         return partial(self.files.copy_after, cut)
 
@@ -505,7 +577,10 @@ class EventLog:
             IndexError: The position is not retained.
         """
         segments = self._segments_from(position)
-        last = self.position
+        last = self.position  # the parts of an incomplete event, and whatever is appended meanwhile, are left out
+
+        # A record does not store the hash before its first event. The scan therefore begins before `position`, or at
+        # the start of a segment, whose header has that hash.
         previous = b""
         for segment in segments:
             for record in self.files.records(segment, self.files.index(segment).before_position(position)):
@@ -523,6 +598,9 @@ class EventLog:
         if position <= self.position:
             yield from self.read(position)
             return
+
+        # The queued events are read where they are, because writing a large one would take long. The queue is copied,
+        # since it changes while the caller iterates.
         for _, queued in self._behind.copy():
             if isinstance(queued, list):
                 yield from [event for event in queued if event.position >= position]
@@ -546,14 +624,20 @@ class EventLog:
         segments = self._segments_from(position)
         if after is not None and after.lsn < self.first_lsn:
             after = None  # it may be in the padding of a cut
+
         for segment in segments:
             sequence = segment.header.sequence
             if after is None:
                 start = self.files.index(segment).before_position(position)
             elif sequence < after.sequence:
                 continue
+            elif sequence == after.sequence:
+                start = ScanStart(after.offset, after.lsn - self._lsn_offset)
             else:
-                start = ScanStart(after.offset, after.lsn - self._lsn_offset) if sequence == after.sequence else None
+                start = None  # a later segment is read from its beginning
+
+            # Records do not store their LSN, so it is counted from the start of the scan. Their `term` field holds the
+            # position of their first event.
             lsn = (start.lsn if start is not None else segment.header.lsn) + self._lsn_offset
             for record in self.files.records(segment, start, read_bytes):
                 lsn += len(record.payload)
@@ -568,6 +652,8 @@ class EventLog:
         self.write_behind()
         if position < self.first_position:
             raise IndexError(f"position {position} is not retained; the oldest is {self.first_position}")
+
+        # A segment that begins within a large event does not have the start of that event, only of the next.
         place = max(
             place
             for place, segment in enumerate(self._segments)
@@ -616,24 +702,33 @@ class EventLog:
 
         Return None if this log has not written that position yet, or no longer retains it.
         """
-        if not 0 < end.position <= self.position or end.position < self.first_position - 1:
-            return None if end.position else True
+        if not end.position:
+            return True  # an empty log is a prefix of any other
+        if not self.first_position - 1 <= end.position <= self.position:
+            return None
+
+        # Equal hashes imply equal histories. Those at both ends of this log are in memory.
         if end.position == self.position:
             return end.hash == self.hash
         if end.position == self.first_position - 1:
             return end.hash == self.beginning.previous_hash
-        # A search by position would read all parts of a large event.
-        sequence, offset, lsn = self.boundary_near(end.lsn + self._lsn_offset - 1)
-        segment, lsn = next(each for each in self._segments if each.header.sequence == sequence), lsn - self._lsn_offset
-        for record in self.files.records(segment, ScanStart(offset, lsn), 2 * STEP_BYTES):
-            if (lsn := lsn + len(record.payload)) >= end.lsn:
+
+        # Look for the hash in the record where the other log ends. The search is by LSN, because one by position would
+        # read all parts of a large event.
+        near = self.boundary_near(end.lsn + self._lsn_offset - 1)
+        segment = next(each for each in self._segments if each.header.sequence == near.sequence)
+        lsn = near.lsn - self._lsn_offset
+        for record in self.files.records(segment, ScanStart(near.offset, lsn), 2 * STEP_BYTES):
+            lsn += len(record.payload)
+            if lsn >= end.lsn:
                 return any(own == end.hash for own, _ in bodies_of(segment.path, record))
         return False
 
     def boundary_near(self, lsn: int) -> RecordBoundary:
         """Return a record boundary at or shortly before `lsn`, or the oldest one if `lsn` is not retained."""
-        lsn -= self._lsn_offset
-        segment = self._segments[max(0, bisect_right([each.header.lsn for each in self._segments], lsn) - 1)]
+        lsn -= self._lsn_offset  # the files have LSNs without the timeline's offset
+        first_lsns = [each.header.lsn for each in self._segments]
+        segment = self._segments[max(0, bisect_right(first_lsns, lsn) - 1)]
         start = self.files.index(segment).before_lsn(lsn) or ScanStart(0, segment.header.lsn)
         return RecordBoundary(segment.header.sequence, start.offset, start.lsn + self._lsn_offset)
 
@@ -644,19 +739,26 @@ class EventLog:
             key: What `value` is. "position"; "lsn", which finds the event or event part that contains it; or "time",
                 which finds the first event committed after this timestamp (µs since the Unix epoch).
         """
-        end_lsn = self.lsn
+        end_lsn = self.lsn  # this writes the queued events, so it comes before `position` is read
         end = EventPlace(self.position + 1, 0, end_lsn)
+
+        # Every search becomes one for a position and an LSN, of which the unused one is 0 and matches any event.
         if key == "time":
             value = next((head.position for head in self.heads(value) if head.commit_ts > value), end.position)
         position, lsn = (0, value) if key == "lsn" else (value, 0)
-        if position < end.position and lsn < end.lsn:
-            after = self.boundary_near(lsn) if key == "lsn" else None
-            for found in self.records(max(position, self.first_position), after, read_bytes=2 * STEP_BYTES):
-                following = found.place.lsn - len(found.record.payload)
-                for own_position, (_, body) in enumerate(bodies_of(self._directory, found.record), found.record.term):
-                    own_lsn, following = following, following + EVENT_PREFIX_BYTES + len(body)
-                    if own_position >= position and following > lsn:
-                        return EventPlace(own_position, decode_event_head(body).commit_ts, own_lsn)
+        if position >= end.position or lsn >= end.lsn:
+            return end
+
+        # The index leads to within one step of the event, so small reads suffice.
+        after = self.boundary_near(lsn) if key == "lsn" else None
+        for found in self.records(max(position, self.first_position), after, read_bytes=2 * STEP_BYTES):
+            own_lsn = found.place.lsn - len(found.record.payload)
+            first_position = found.record.term
+            for own_position, (_, body) in enumerate(bodies_of(self._directory, found.record), first_position):
+                next_lsn = own_lsn + EVENT_PREFIX_BYTES + len(body)
+                if own_position >= position and next_lsn > lsn:
+                    return EventPlace(own_position, decode_event_head(body).commit_ts, own_lsn)
+                own_lsn = next_lsn
         return end
 
     def heads(self, after_ts: int) -> Iterator[EventHead]:
@@ -678,24 +780,30 @@ class EventLog:
             CorruptData: The record does not continue this log. Nothing was appended.
         """
         self.write_behind()
-        record = Record(0, kind, 0, raft_index, self.position + 1, payload)
+        record = Record(offset=0, kind=kind, batch=0, index=raft_index, term=self.position + 1, payload=payload)
+
+        # Check every event before anything is written. The sender may be damaged, or have another history.
         events: list[Event] = []
         previous = self._part_hash
         position, commit_ts, part = self.position, self.commit_ts, self._open_part
+        has_whole_events = kind == KIND_EVENTS  # any other record has one part of a large event
         for own, body in bodies_of(source, record):
             if chain_hash(previous, body) != own:
                 raise CorruptData(f"{source} breaks the hash chain after position {position}")
             event = decode_event(body, previous, own)
-            whole = kind == KIND_EVENTS
-            if event.position != position + 1 or event.part != part or (whole and (part or event.more)):
+            if event.position != position + 1 or event.part != part or (has_whole_events and (part or event.more)):
                 raise CorruptData(f"{source} sent position {event.position} part {event.part} after {position}")
-            if part == 0 and event.commit_ts <= commit_ts:
+            if part == 0 and event.commit_ts <= commit_ts:  # all parts of an event have the same timestamp
                 raise CorruptData(f"{source}: commit timestamp {event.commit_ts} does not increase")
             previous, commit_ts = own, event.commit_ts
-            position += whole
+            if has_whole_events:
+                position += 1
             events.append(event)
+
+        # The hash chain does not cover the kind, by which recovery recognizes an incomplete event.
         if not events or (kind in OPEN_KINDS) != events[-1].more:
             raise CorruptData(f"{source}: the content of a record does not match its kind {kind}")
+
         self._write(kind, raft_index, events[0].position, events[0].commit_ts, payload)
         self._advance(raft_index, events[-1])
         return events
@@ -704,6 +812,7 @@ class EventLog:
         """Yield the events with after_ts < commit_ts <= through_ts in order, to reload the adjudicator's state."""
         for path, record in self._records_after(after_ts, through_ts):
             for event in events_of(path, record, b""):
+                # An event beyond `self.position` is incomplete.
                 if event.commit_ts > through_ts or event.position > self.position:
                     return
                 if event.commit_ts > after_ts:
@@ -726,7 +835,9 @@ class EventLog:
         """Yield (path, record) from at or shortly before the first event after `after_ts` to the end of the log."""
         if through_ts is None or through_ts > self.commit_ts:  # the caller needs queued events
             self.write_behind()
-        place = max(0, bisect_right([s.header.previous_ts for s in self._segments], after_ts) - 1)
+
+        # Begin in the last segment that starts at or before that time, or in the one where its first event began.
+        place = max(0, bisect_right([each.header.previous_ts for each in self._segments], after_ts) - 1)
         while place and self._segments[place].header.open_part:
             place -= 1
         for segment in self._segments[place:]:
@@ -744,6 +855,7 @@ class EventLog:
                 if not event.more:
                     yield event.position
         except DamagedHistory as error:
+            # To the caller, an unreadable record is one more failed check.
             raise CorruptData(str(error)) from error
 
     def verified_events(self) -> Iterator[Event]:
@@ -756,15 +868,18 @@ class EventLog:
             CorruptData: Another check failed. The message gives the file, the offset and the problem.
         """
         self.write_behind()
-        end = self.position, self.hash
+        end_position, end_hash = self.position, self.hash
+
+        # The first header is taken on trust, because the events before it are gone.
         head = self._segments[0].header
         previous, position, commit_ts, part = head.previous_hash, head.next_position - 1, head.previous_ts, 0
         for segment in self._segments.copy():
             header = segment.header
             if header.previous_hash != previous or header.next_position != position + 1 or header.open_part != part:
                 raise CorruptData(f"{segment.path} at offset 0: does not continue the chain at position {position}")
+
             for record in self.files.records(segment, None):
-                if (position, previous) == end:
+                if (position, previous) == (end_position, end_hash):
                     return
                 where = f"{segment.path} at offset {record.offset}"
                 for own, body in bodies_of(segment.path, record):
@@ -775,32 +890,44 @@ class EventLog:
                         raise CorruptData(f"{where}: position {event.position} part {event.part} after {position}")
                     if part == 0 and event.commit_ts <= commit_ts:
                         raise CorruptData(f"{where}: commit timestamp {event.commit_ts} does not increase")
+
                     previous, commit_ts = own, event.commit_ts
-                    part = event.part + 1 if event.more else 0
-                    position += not event.more
+                    if event.more:
+                        part = event.part + 1
+                    else:
+                        position, part = position + 1, 0
                     yield event
-        if (position, previous) != end:
-            raise CorruptData(f"{self._segments[-1].path}: ends at position {position}, not {end[0]}")
+
+        # A log that has lost its last records passes every other check.
+        if (position, previous) != (end_position, end_hash):
+            raise CorruptData(f"{self._segments[-1].path}: ends at position {position}, not {end_position}")
 
     # ---- internals --------------------------------------------------------------------------------------------------
 
     def _write(self, kind: int, raft_index: int, position: int, commit_ts: int, payload: bytes) -> None:
+        """Write one record, whose first event has this position and timestamp, without an fsync. Hot path."""
         active = self._segments[-1]
         stored = payload
         if self._compressed:
             kind, stored = compress(kind, payload)
+
+        # The events have committed, so a full disk is fatal here. `reserve` normally prevents that.
         if active.end + len(stored) + OVERHEAD_BYTES > active.size:
             with fatal_io(f"event log: cannot create a segment in {self._directory}"):
                 self._roll(len(stored) + OVERHEAD_BYTES)
             active = self._segments[-1]
+
+        # The record's fields for a Raft index and a term hold the Raft index and the position. Its fsync counter is
+        # always 0, because any doubtful end of this log is computed again from the Raft log.
         record = encode_record(active.header.sequence, kind, 0, raft_index, position, stored)
         try:
             self.files.open(active).write(record, active.end)
         except OSError as error:
             raise NodeFatal(f"event log: cannot write {active.path}: {error}") from error
+
         self.files.active_index.note(position, commit_ts, active.end, self._lsn)
         active.end += len(record)
-        self._lsn += len(payload)
+        self._lsn += len(payload)  # LSNs count uncompressed bytes, so that they are the same on every member
         self._dirty = True
 
     def _roll(self, size: int) -> None:
@@ -812,6 +939,7 @@ class EventLog:
         self._create_segment(active.header.sequence + 1, size)
 
     def _create_segment(self, sequence: int, size: int) -> None:
+        """Durably start a segment at the present end of the log, with room for `size` bytes. Raises OSError."""
         path = self.files.path(sequence)
         header = SegmentHeader(
             FORMAT_VERSION,
@@ -825,15 +953,20 @@ class EventLog:
         )
         record = encode_header(header)
         size = max(preallocated_bytes(sequence, self._segment_bytes), size + len(record) + OVERHEAD_BYTES)
-        spare, self._has_spare = self._spare if self._has_spare else "", False  # consumed even if creation fails
+
+        spare = self._spare if self._has_spare else ""
+        self._has_spare = False  # consumed even if creation fails
         file = create_segment(self._disk, path, size, record, spare=spare)
         self.files.add(Segment(path, header, len(record), file.size()), file)  # a spare may be larger than `size`
 
     # ---- opening ----------------------------------------------------------------------------------------------------
 
     def _open(self, durable: Snapshot, before_truncation: Callable[[int], None]) -> None:
+        """Load the segments' headers, finish what a crash has interrupted, and find the end of the log."""
         names = self._disk.names(self._directory)
         self._has_spare = _SPARE_NAME in names
+
+        # A cut or a repair takes effect with the renaming of its file. Before that, the original is still in place.
         for unfinished in (CUT_NAME, REPAIR_NAME):
             if unfinished in names:
                 self._disk.remove(f"{self._directory}/{unfinished}")
@@ -842,36 +975,44 @@ class EventLog:
         for sequence in sequences:
             newest = sequence == sequences[-1]
             segment = self._load_header(sequence, newest)
-            if segment is not None:
-                if not (self._segments or segment.may_be_first or newest):
-                    self.files.remove_file(segment)  # left over from a removal that a crash interrupted
-                    continue
-                while segment.header.is_cut and self._segments:  # the same, after a cut
-                    self.files.remove_file(self._segments.pop(0))
-                if not segment.header.lsn:
-                    segment.header.lsn = self._lsn_after_last()
-                self._segments.append(segment)
+            if segment is None:
+                continue
+            if not (self._segments or segment.may_be_first or newest):
+                self.files.remove_file(segment)  # left over from a removal that a crash interrupted
+                continue
+            while segment.header.is_cut and self._segments:  # the same, after a cut
+                self.files.remove_file(self._segments.pop(0))
+            if not segment.header.lsn:
+                segment.header.lsn = self._lsn_after_last()
+            self._segments.append(segment)
+
+        # The log is new, unless the checkpoint shows that its files are lost.
         if not self._segments:
             if durable.position:
                 raise CorruptData(f"{self._directory} has no events, but position {durable.position} was durable")
             self._create_segment(sequences[-1] + 1 if sequences else 1, 0)
             return
 
+        # An incomplete large event may span several segments. Remove them, back to the one in which it began.
         while not self._load_tail(self._segments[-1], durable, before_truncation):
             path = self.files.remove_newest().path
-            while self._segments and (header := self._segments[-1].header).open_part:
-                if header.next_position <= self.position:
+            while self._segments:
+                header = self._segments[-1].header
+                if not header.open_part or header.next_position <= self.position:
                     break
                 path = self.files.remove_newest().path  # it has only parts of the same event, and need not be read
             if not self._segments:
                 raise CorruptData(f"{path}: begins within an event, and no segment comes before it")
+
+        assert self.position >= durable.position, "no durable position is given out again"
+        assert not self._open_part, "an incomplete event has been removed"
         self.files.forget_indexes()
 
     def _sequences(self, names: list[str]) -> range:
         """Return the numbers of all segments, including lost ones that a gap or an index file reveals."""
         present = segment_sequences(names, "events-")
         indexed = set(segment_sequences(names, "events-", ".index")).difference(present)
-        lost = {each for each in indexed if self.files.read_index_file(each)[0] is not None}
+        lost = {each for each in indexed if self.files.read_index_file(each)[0] is not None}  # with a sound header
         if not present and not lost:
             return range(0)
 
@@ -887,9 +1028,10 @@ class EventLog:
         """Return the LSN just past the loaded segments, for a next segment whose header has no LSN."""
         if not self._segments:
             return FIRST_LSN
+
+        # Count on from the last entry of the index.
         last = self._segments[-1]
-        index = self.files.finished_index(last)
-        begin = index.before_position(1 << 63)
+        begin = self.files.finished_index(last).before_position(_BEYOND_ALL_POSITIONS)
         if begin is None:
             return last.header.lsn
         return begin.lsn + sum([len(record.payload) for record in self.files.records(last, begin)])
@@ -903,6 +1045,7 @@ class EventLog:
             with reading(path), contextlib.closing(self._disk.open(path)) as file:
                 size = file.size()
                 head = next(scan(file, path, sequence, last=newest, read_bytes=_HEADER_READ_BYTES), None)
+                # A header that looks torn is damaged if sound records follow it.
                 is_unfinished = head is None and newest and not any(sound_records(file, path, sequence))
         except FileNotFoundError:
             problem = f"{path} is missing"
@@ -917,10 +1060,13 @@ class EventLog:
             remove_durably(self._disk, path)
             return None
 
+        # The header is damaged. Its copy, or else the end of the previous segment, says what it was.
         previous = self._segments[-1] if self._segments else None
         header = header or derive_header(self._disk, path, sequence, previous)
         if header is None or self._is_strict:
             raise CorruptData(problem)
+
+        # Keep the recovered header in the index file, until the repair has rewritten the segment.
         segment = Segment(path, header, size, size)
         self.files.save_index(segment, self.files.read_index_file(sequence)[1])
         self.files.suspect(sequence)
@@ -933,6 +1079,9 @@ class EventLog:
         """
         header = segment.header
         complete_end, problem = self._read_tail(segment)
+
+        # Durable events are missing, and the Raft log may no longer have them. The log continues after the gap, which
+        # needs the LSN there. Older snapshots lack it.
         if self.position < durable.position:
             if self._is_strict or not durable.lsn:
                 raise CorruptData(problem or f"{segment.path} ends before position {durable.position}")
@@ -945,17 +1094,20 @@ class EventLog:
 
         # Whatever follows is computed again from the Raft log.
         before_truncation(max(self.raft_index, durable.raft_index))
+        # The event in which this segment begins is incomplete.
         if header.open_part and self.position < header.next_position:
             return False
+
         if problem:
             logger.warning("%s; computing the events after position %d again", problem, self.position)
         if not complete_end:  # the header itself is damaged or missing
             record = encode_header(header)
             with fatal_io(f"event log: cannot replace {segment.path}"):
                 write_file(self._disk, segment.path, record)
-            self.files.close()
+            self.files.close()  # the cached descriptor belongs to the replaced file
             complete_end = len(record)
 
+        # Remove what follows the last complete event, so that it cannot be read after the next append.
         self.files.active_index.cut(complete_end)
         segment.end = complete_end
         size = preallocated_bytes(header.sequence, self._segment_bytes)
@@ -967,10 +1119,13 @@ class EventLog:
 
         Return the offset after that event, or 0 if not even the header is sound, and the damage or "".
         """
+        # Without a complete event in this segment, the log ends where its header says.
         header = segment.header
         self.position, self.commit_ts = header.next_position - 1, header.previous_ts
         self.hash, self.raft_index = header.previous_hash, header.raft_index
         index = self.files.active_index = SparseIndex()
+
+        # Read all records, and rebuild the index on the way. `final` is the last one that completes an event.
         complete_end, problem = 0, ""
         lsn = self._lsn = header.lsn
         final: Record | None = None
@@ -984,7 +1139,7 @@ class EventLog:
                 lsn += len(record.payload)
                 if record.kind not in OPEN_KINDS:
                     complete_end, final, self._lsn = record.end, record, lsn
-        except (CorruptData, IndexError) as error:
+        except (CorruptData, IndexError) as error:  # IndexError: the file is missing
             problem = str(error)
 
         if final is not None:
@@ -997,15 +1152,19 @@ class EventLog:
 
     def _continue_at(self, durable: Snapshot, segment: Segment) -> None:
         """Finish the newest segment, which lacks durable events, and begin the next one after all durable events."""
+        assert self.position < durable.position
         logger.error("%s lacks events from position %d on; looking for a copy", segment.path, self.position + 1)
+
         header, index = segment.header, self.files.active_index
         if not index.offsets:  # readers begin at the first entry, and must not pass over the damage
             index.note(header.next_position, header.previous_ts + 1, 0, header.lsn)
+
         with fatal_io(f"event log: cannot continue after {segment.path}"):
             with contextlib.closing(self._disk.open(segment.path, create=True)) as file:
                 segment.end = segment.size = end_segment_at(file, segment, durable, index)
             self.files.save_index(segment, index)
 
+            # The next header must describe the log after the gap. The repair checks its result against it.
             self.position, self.commit_ts, self.raft_index = durable.position, durable.commit_ts, durable.raft_index
             self.hash = self._part_hash = durable.hash
             self._lsn = self._complete_lsn = durable.lsn

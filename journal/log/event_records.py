@@ -36,11 +36,12 @@ def kind_of_part(event: Event, packed: bytes) -> int:
 
 
 def bodies_of(path: str, record: Record) -> Iterator[tuple[bytes, bytes]]:
-    """Yield (hash, body) for each event in a record."""
+    """Yield (hash, body) for each event in a record. Raises CorruptData or UnknownFormat."""
     _check_kind(path, record)
     payload = record.payload
     offset, end = 0, len(payload)
     while offset < end:
+        # `body` and `following` are the offsets of this event's body and of the next event.
         body = offset + EVENT_PREFIX_BYTES
         following = body + int.from_bytes(payload[offset : offset + 4], "little")
         if following > end:
@@ -50,7 +51,7 @@ def bodies_of(path: str, record: Record) -> Iterator[tuple[bytes, bytes]]:
 
 
 def count_events(path: str, record: Record) -> int:
-    """Return the number of events in a record."""
+    """Return the number of events in a record, without copying them. Raises CorruptData or UnknownFormat."""
     _check_kind(path, record)
     payload = record.payload
     count, offset, end = 0, 0, len(payload)

@@ -46,9 +46,11 @@ _SOURCE = "a copy of the event log"
 
 def advance(point: SegmentHeader, record: Record) -> SegmentHeader | None:
     """Return the point after a record, or None if the record does not continue the log at `point`."""
+    # The `term` field of a record holds the position of its first event.
     if record.kind == KIND_HEADER or record.term != point.next_position:
         return None
 
+    # The hash chain proves that these are the original events, wherever the record has come from.
     previous_hash, last_body, count = point.previous_hash, b"", 0
     for own_hash, last_body in bodies_of(_SOURCE, record):
         if chain_hash(previous_hash, last_body) != own_hash:
@@ -57,6 +59,7 @@ def advance(point: SegmentHeader, record: Record) -> SegmentHeader | None:
     if not count:
         return None
 
+    # A part that does not complete its event moves only the hash and the LSN.
     after = replace(point, previous_hash=previous_hash, lsn=point.lsn + len(record.payload))
     if record.kind in OPEN_KINDS:
         after.open_part += 1
@@ -92,9 +95,11 @@ def check_segment(disk: Disk, path: str, header: SegmentHeader, end: SegmentHead
         file.written(0, file.size())  # this evicts the cached pages, which would hide damage on the disk
         end_offset = end if isinstance(end, int) else None
         for record in scan(file, path, header.sequence, last=False, end=end_offset, read_bytes=4 * STEP_BYTES):
+            # The first record is the header. The file from before a cut has sound records too, but an earlier start.
             if last is None and decode_header(path, record.payload).next_position != header.next_position:
                 raise CorruptData(f"{path} at offset 0: the file is outdated")
-            lsn += 0 if record.kind == KIND_HEADER else len(record.payload)
+            if record.kind != KIND_HEADER:
+                lsn += len(record.payload)
             last = record
             if record.end > pause_at:
                 pause_at = record.end + STEP_BYTES
@@ -102,7 +107,10 @@ def check_segment(disk: Disk, path: str, header: SegmentHeader, end: SegmentHead
 
     # Each record has passed its CRC, which ties it to this file. What remains is that none is missing at the end.
     offset = last.end if last is not None else 0
-    is_complete = offset == end if isinstance(end, int) else bool(offset) and lsn == end.lsn
+    if isinstance(end, int):
+        is_complete = offset == end
+    else:
+        is_complete = offset > 0 and lsn == end.lsn  # even a segment without events has its header
     if not is_complete:
         raise CorruptData(f"{path} at offset {offset}: the last records are missing")
 
@@ -112,6 +120,7 @@ def records_after(files: EventSegments, point: SegmentHeader, size_bytes: int) -
 
     Damage before that point does not matter. The list is empty if this log lacks the next record.
     """
+    # LSNs are the same in every copy, whereas segments and offsets are not.
     place = bisect_right([each.header.lsn for each in files.all], point.lsn) - 1
     if place < 0:
         return []
@@ -121,12 +130,16 @@ def records_after(files: EventSegments, point: SegmentHeader, size_bytes: int) -
     except (CorruptData, IndexError):
         return []
 
+    # The scan begins somewhat before the point, so records that do not fit are skipped until one does. After that, or
+    # beyond the point, such a record shows a gap in this copy too.
     found: list[Copied] = []
     for record in sound_records(file, segment.path, segment.header.sequence, start.offset if start else 0):
-        if (after := advance(point, record)) is not None:
+        after = advance(point, record)
+        if after is not None:
             found.append((record.kind, record.index, record.payload))
             point, size_bytes = after, size_bytes - len(record.payload)
-        if size_bytes <= 0 or (after is None and (found or record.term > point.next_position)):
+        is_gap = after is None and (bool(found) or record.term > point.next_position)
+        if size_bytes <= 0 or is_gap:
             break
     return found
 
@@ -173,8 +186,12 @@ class SegmentCopy:
                 pause_at = self.offset + STEP_BYTES
                 yield False
 
+        # The end of the segment may be missing too.
         while self.point.lsn < self._end.lsn:
             yield True
+
+        # Records that continue the chain could still be those of another history. Only the original events lead to the
+        # hash in the next header.
         if not is_same_point(self.point, self._end):
             raise CorruptData(f"a copy of the events before position {self._end.next_position} has another history")
 
@@ -186,9 +203,11 @@ class SegmentCopy:
         return is_later and self.point.lsn < self._end.lsn
 
     def _add_own(self, record: Record) -> bool:
+        """Append a record of the damaged segment if it continues the copy, and return whether it did."""
         after = advance(self.point, record) if self.point.lsn < self._end.lsn else None
         if after is None:
             return False
+
         if record.offset - self.offset >= OVERHEAD_BYTES:  # as after a cut; readers can then resume where they were
             write_padding(self._file, self.point.sequence, self.offset, record.offset)
             self.offset = record.offset
@@ -201,6 +220,7 @@ class SegmentCopy:
         for kind, raft_index, payload in copied:
             # The archive has no Raft indices. A lower one is safe, because it only makes a feed send the record sooner.
             record = Record(0, kind, 0, max(raft_index, self.point.raft_index), self.point.next_position, payload)
+            # The source's segments may end elsewhere, so its records may go beyond the end of this one.
             after = advance(self.point, record) if self.point.lsn < self._end.lsn else None
             if after is None:
                 break
@@ -209,6 +229,8 @@ class SegmentCopy:
         return self.copied_count > count_before
 
     def _append(self, record: Record, after: SegmentHeader, *, is_compressed: bool) -> None:
+        """Write a record that continues the copy, and move to the point `after`."""
+        # Below, the CRC ties it to this file.
         kind, stored = compress(record.kind, record.payload) if is_compressed else (record.kind, record.payload)
         encoded = encode_record(self.point.sequence, kind, 0, record.index, record.term, stored)
         self._file.write(encoded, self.offset)
@@ -238,7 +260,7 @@ def derive_header(disk: Disk, path: str, sequence: int, previous: Segment | None
     if previous is not None:
         point = replace(previous.header, sequence=sequence, is_cut=False, judged_through=0)
         for record in _own_records(disk, previous.path, previous.header.sequence):
-            point = point and advance(point, record)
+            point = point and advance(point, record)  # None from the first gap on
 
     # The previous segment may lack its last records, so the first record confirms the result if there is one.
     first = next(_own_records(disk, path, sequence), None)
@@ -253,21 +275,29 @@ def end_segment_at(file: DiskFile, segment: Segment, durable: Snapshot, index: S
     The records between the last damage and that event are added to `index`, so that they stay readable. Their LSNs are
     counted backward from the event. Raises OSError.
     """
+    # `run` indexes the records since the last damage, with LSNs relative to the first of them. `position` is that of
+    # the last complete event.
     run, run_bytes, end, position = SparseIndex(), 0, 0, 0
     for record in sound_records(file, segment.path, segment.header.sequence):
         if record.kind == KIND_HEADER:
             continue
+        # The next segment begins after the durable event, and the later ones are computed again.
         if record.term > durable.position:
             file.truncate(record.offset)
             break
+
+        # The size of what is lost in a gap is unknown, so the records before it cannot be given LSNs from the end.
         if record.offset != end:
             run, run_bytes = SparseIndex(), 0
         if run.due(record.offset):
             run.note(record.term, first_timestamp(segment.path, record), record.offset, run_bytes)
         run_bytes, end = run_bytes + len(record.payload), record.end
-        position = record.term + count_events(segment.path, record) - 1 - (record.kind in OPEN_KINDS)
+        position = record.term + count_events(segment.path, record) - 1
+        if record.kind in OPEN_KINDS:
+            position -= 1
     file.fsync()
 
+    # Only if the run reaches the durable event is the LSN at its end known.
     if position == durable.position:
         index.extend(run, durable.lsn - run_bytes)
     return file.size()

@@ -140,15 +140,16 @@ class EventSegments:
 
     def get(self, sequence: int) -> Segment | None:
         """Return the segment with this sequence number, or None if the log does not have it."""
-        place = sequence - self.all[0].header.sequence
+        place = sequence - self.all[0].header.sequence  # the numbers have no gaps
         return self.all[place] if 0 <= place < len(self.all) else None
 
     def add(self, segment: Segment, file: DiskFile) -> None:
         """Register a newly created segment as the active one."""
+        assert not self.all or segment.header.sequence == self.all[-1].header.sequence + 1, "`get` relies on this"
         self.all.append(segment)
         self._keep_open(segment, file)
         self.active_index = SparseIndex()
-        self.save_index(segment, None)
+        self.save_index(segment, None)  # the copy of the header, which also shows that the segment has existed
 
     def remove_newest(self) -> Segment:
         """Delete and return the newest segment, which must not contain any complete event."""
@@ -183,8 +184,11 @@ class EventSegments:
             NodeFatal: A disk operation failed.
         """
         while self.all[0].header.lsn < beginning.lsn:
+            assert len(self.all) > 1, "the newest segment records where the log ends"
             segment = self.all[0]
             self.remove_file(segment)
+
+            # The file is not closed here, because a reader may still be using it.
             del self.all[0]
             self._files.pop(segment.header.sequence, None)
             self._indexes.pop(segment.header.sequence, None)
@@ -200,7 +204,7 @@ class EventSegments:
                 contextlib.closing(self._disk.open(segment.path)) as source,
                 contextlib.closing(self._disk.open(path, create=True)) as copy,
             ):
-                copy.truncate(0)
+                copy.truncate(0)  # an earlier attempt may have left a longer file
                 header = encode_header(cut.header)
                 copy.write(header, 0)
                 # A removed record is always larger than the growth of the header.
@@ -209,6 +213,7 @@ class EventSegments:
                     copy.write(source.read(min(_COPIED_BYTES, segment.end - offset), offset), offset)
                 copy.fsync()
         except OSError:
+            # The disk may be full, so give the space back.
             with contextlib.suppress(FileNotFoundError):
                 self._disk.remove(path)
             raise
@@ -216,20 +221,28 @@ class EventSegments:
     def replace_with_copy(self, cut: EventCut) -> None:
         """Durably remove all events before a cut in a finished segment, after `copy_after`. Raises NodeFatal."""
         old, sequence = self._segment_of(cut), cut.header.sequence
+        assert old is not self.all[-1], "`begin_cut` has finished the segment"
         index = self.index(old).after(ScanStart(cut.offset, cut.header.lsn), cut.point.position, cut.point.commit_ts)
+
+        # The index goes first, because it has the old header and points into the padding. The renaming is the step
+        # that takes effect: after a crash, `is_cut` makes the next start remove the earlier segments.
         with fatal_io(f"event log: cannot replace {old.path}"):
             self._remove_index(sequence)
             self._disk.rename(f"{self._directory}/{CUT_NAME}", old.path)
             self._disk.fsync_directory(self._directory)
+
+        # A reader that holds the old segment and has not opened it yet must not take the copy for it.
         old.is_replaced = True
         new = self.all[self.all.index(old)] = Segment(old.path, cut.header, old.end, old.end)
         self._files.pop(sequence, None)
         self._indexes[sequence] = index
         self.save_index(new, index)
-        self.remove_before(RetentionPoint(*cut.point[:2], cut.header.lsn))
+
+        self.remove_before(cut.point._replace(lsn=cut.header.lsn))  # the LSN without the timeline's offset
 
     def remove_file(self, segment: Segment) -> None:
         """Remove a segment's files, durably. Raises NodeFatal."""
+        # The index goes first, because an index file without its segment means that the segment was lost.
         with fatal_io(f"event log: cannot remove {segment.path}"):
             self._remove_index(segment.header.sequence)
             with contextlib.suppress(FileNotFoundError):  # it may have been lost
@@ -251,7 +264,10 @@ class EventSegments:
     def take_suspects(self) -> set[int]:
         """Return the numbers of the segments that have become suspects since the last call."""
         suspects, self._suspects = self._suspects, set()
-        if sequence := int.from_bytes(self._last_suspect[:], "little"):
+
+        # A forked worker's own set is invisible here. If a report is overwritten, the next reader repeats it.
+        sequence = int.from_bytes(self._last_suspect[:], "little")
+        if sequence:
             self._last_suspect[:] = bytes(_SEQUENCE_BYTES)
             suspects.add(sequence)
         return suspects
@@ -264,8 +280,8 @@ class EventSegments:
     def replace_with_repaired(self, segment: Segment, index: SparseIndex, end: int) -> None:
         """Replace a finished segment with the durable file at `repair_path`, of `end` bytes. Raises NodeFatal."""
         sequence = segment.header.sequence
-        assert segment is self.get(sequence)
-        assert segment is not self.all[-1]
+        assert segment is self.get(sequence), "the segment has not been removed or cut meanwhile"
+        assert segment is not self.all[-1], "the copy would miss later appends"
 
         # The old index must not outlive a crash, because the records may have moved.
         with fatal_io(f"event log: cannot replace {segment.path}"):
@@ -290,6 +306,7 @@ class EventSegments:
             DamagedHistory: A record is damaged or missing.
             IndexError: The segment has been removed.
         """
+        # The end is fixed now, because the newest segment may grow or be finished while the caller iterates.
         sequence, end = segment.header.sequence, segment.end
         following = self.get(sequence + 1)
         offset, lsn = begin or ScanStart(0, segment.header.lsn)
@@ -297,11 +314,12 @@ class EventSegments:
             file = self.open(segment)
             for record in scan(file, segment.path, sequence, start=offset, last=False, end=end, read_bytes=read_bytes):
                 offset = record.end
-                if record.kind != KIND_HEADER:
+                if record.kind != KIND_HEADER:  # the header and padding have no events, and do not count toward LSNs
                     lsn += len(record.payload)
                     yield record
 
             # A file that is truncated, outdated or zeroed at its end looks like a shorter segment.
+            # The next header says where this segment must end. Of the newest segment, the written size is known.
             is_short = offset < end < segment.size if following is None else lsn < following.header.lsn
             if is_short and segment is self.get(sequence):
                 raise CorruptData(f"{segment.path} at offset {offset}: the last records are missing")
@@ -314,6 +332,7 @@ class EventSegments:
         """Return the segment's open file. Raises IndexError if it has been removed, and CorruptData if it is lost."""
         if segment.is_replaced:
             raise IndexError(f"position {segment.header.next_position} is no longer retained")
+
         sequence = segment.header.sequence
         file = self._files.get(sequence)
         if file is None:
@@ -329,6 +348,7 @@ class EventSegments:
         return file
 
     def _keep_open(self, segment: Segment, file: DiskFile) -> None:
+        """Cache an open file, and drop the oldest ones beyond the limit. Each closes once its last reader is done."""
         sequence, newest = segment.header.sequence, self.all[-1].header.sequence
         self._files[sequence] = file
         while len(self._files) > _OPEN_SEGMENTS_MAX:
@@ -338,6 +358,7 @@ class EventSegments:
         """Return the segment's sparse index, rebuilding it if necessary."""
         if segment is self.all[-1]:
             return self.active_index
+
         sequence = segment.header.sequence
         index = self._indexes.get(sequence)
         if index is None:
@@ -366,6 +387,7 @@ class EventSegments:
         return header, index
 
     def _make_index(self, segment: Segment) -> SparseIndex:
+        """Build a segment's index from its records, and save it unless the segment is damaged."""
         index = SparseIndex()
         lsn = segment.header.lsn
         try:
@@ -384,6 +406,8 @@ class EventSegments:
         """
         content = encode_checked([*(index.encode() if index else ()), msgspec.msgpack.encode(segment.header)])
         path = self._index_path(segment.header.sequence)
+
+        # The file is overwritten in place, which works on a full disk. Its checksum exposes a torn write.
         with contextlib.suppress(OSError), contextlib.closing(self._disk.open(path, create=True)) as file:
             is_new = not file.size()
             file.write(content, 0)
@@ -396,6 +420,8 @@ class EventSegments:
         """Write a segment's index file again if it lacks the copy of the header, with the index if that is at hand."""
         sequence = segment.header.sequence
         header, index = self.read_index_file(sequence)
+
+        # With another header, the index may predate a cut, so it is dropped and later rebuilt.
         if header != segment.header:
             self.save_index(segment, index if header is None else None)
 
@@ -407,7 +433,7 @@ class EventSegments:
         """
         newest = self.all[-1]
         indexed = segment_sequences(self._disk.names(self._directory), "events-", ".index")
-        is_current = self.read_index_file(newest.header.sequence) == (newest.header, None)
+        is_current = self.read_index_file(newest.header.sequence) == (newest.header, None)  # this header, and no index
         with fatal_io(f"event log: cannot remove an index file from {self._directory}"):
             for sequence in indexed:
                 if self.get(sequence) is None or (sequence == newest.header.sequence and not is_current):
@@ -425,10 +451,10 @@ def write_padding(file: DiskFile, sequence: int, offset: int, end: int) -> None:
     """Fill a range, which must be empty or have room for a record, with records that readers skip. Raises OSError."""
     while offset < end:
         left = end - offset - OVERHEAD_BYTES
-        assert left >= 0
-        record = encode_record(
-            sequence, KIND_HEADER, 0, 0, 0, bytes(left if left < 2 * _COPIED_BYTES else _COPIED_BYTES)
-        )
+        assert left >= 0, "the rest has room for a record"
+        # A large range takes several records, and each leaves enough room for the last.
+        padding_bytes = left if left < 2 * _COPIED_BYTES else _COPIED_BYTES
+        record = encode_record(sequence, KIND_HEADER, 0, 0, 0, bytes(padding_bytes))
         file.write(record, offset)
         offset += len(record)
 
@@ -442,10 +468,13 @@ def begin_log(disk: Disk, directory: str, beginning: SegmentHeader) -> None:
         OSError: A disk operation failed.
     """
     disk.make_directory(directory)
+
+    # The timelines stay, because they belong to the database and determine the LSNs that clients see.
     for name in disk.names(directory):
         if name != timelines.FILE_NAME:
             disk.remove(f"{directory}/{name}")
     disk.fsync_directory(directory)
+
     record = encode_header(msgspec.structs.replace(beginning, version=FORMAT_VERSION, sequence=1))
     create_segment(disk, f"{directory}/events-{1:010d}.log", len(record), record).close()
 

@@ -25,6 +25,7 @@ from collections.abc import Callable
 
 from journal import system
 from journal.environment import DiskFile, Done, Synchronizer
+from journal.invariants import Check, checked_by
 
 
 class InlineSynchronizer:
@@ -69,8 +70,9 @@ class ThreadSynchronizer:
     def _run(self) -> None:
         while True:
             job = self._queue.get()
-            if job is None:
+            if job is None:  # from `close`
                 return
+
             file, done = job
             failure: OSError | None = None
             try:
@@ -114,12 +116,17 @@ class AdaptiveSynchronizer:
         self._loop = loop
         self._wall = wall
         self._cpu_time = cpu_time
-        self._idle_count = 0
-        self._in_place_left = 0
-        self._slow_left = 0
+        self._idle_count = 0  # consecutive background fsyncs during which the loop was idle
+        self._in_place_left = 0  # fsyncs that still run inline
+        self._slow_left = 0  # fsyncs that ignore `may_block`, after a slow one
         self._began = self._began_cpu_time = 0.0
         self._done: Done | None = None
 
+    def _check_start(self, file: DiskFile, done: Done, *, may_block: bool = False) -> Check:
+        assert self._done is None, "at most one fsync is in flight"
+        yield
+
+    @checked_by(_check_start)
     def start(self, file: DiskFile, done: Done, *, may_block: bool = False) -> bool:
         """Run the fsync inline or in the background, depending on recent load and disk latency."""
         began = self._wall()
@@ -129,13 +136,18 @@ class AdaptiveSynchronizer:
             try:
                 file.fsync()
             except OSError as error:
+                # True would mean success, so a failure is reported like that of a background fsync.
                 self._loop.call_soon(done, error)
                 return False
+
+            # A disk that has become slow must not keep blocking the event loop.
             took = self._wall() - began
             if took > self._SLOW_SECONDS:
                 self._slow_left = self._IN_PLACE_COUNT
             self._in_place_left = 0 if took > self._QUICK_SECONDS else max(0, self._in_place_left - 1)
             return True
+
+        # The CPU time of this thread until `_ended` shows how busy the event loop was.
         self._began, self._began_cpu_time = began, self._cpu_time()
         self._done = done
         return self._background.start(file, self._ended)
@@ -145,6 +157,7 @@ class AdaptiveSynchronizer:
         self._background.close()
 
     def _ended(self, error: OSError | None) -> None:
+        """Decide from a background fsync whether the next ones run inline, and report its result."""
         took = self._wall() - self._began
         if took < self._QUICK_SECONDS and self._cpu_time() - self._began_cpu_time < self._IDLE_SHARE * took:
             self._idle_count += 1
@@ -153,6 +166,8 @@ class AdaptiveSynchronizer:
                 self._in_place_left = self._IN_PLACE_COUNT
         else:
             self._idle_count = 0
+
+        # The callback may start the next fsync.
         done, self._done = self._done, None
         if done is not None:
             done(error)
@@ -164,6 +179,6 @@ def synchronizer_for(loop: asyncio.AbstractEventLoop, file: DiskFile) -> Synchro
         return InlineSynchronizer(loop)
     try:
         background: Synchronizer = system.KernelSynchronizer(loop) if system.IS_LINUX else ThreadSynchronizer(loop)
-    except OSError:
+    except OSError:  # the kernel or a sandbox offers no io_uring
         background = ThreadSynchronizer(loop)
     return AdaptiveSynchronizer(loop, background)

@@ -71,6 +71,7 @@ def place_of(log: ReadableLog, position: int) -> EventPlace:
     Raises:
         IndexError: The position is not retained, or is beyond the next event.
     """
+    # `find` returns the nearest place, so another position shows on which side of the log this one lies.
     place = log.find("position", position)
     if place.position > position:
         raise IndexError(f"position {position} is not retained; the oldest is {place.position}")
@@ -109,6 +110,8 @@ def position_after(log: ReadableLog, commit_ts: int) -> int:
         IndexError: Some events after this time are not retained.
     """
     place = log.find("time", commit_ts)
+
+    # This is checked after the search, because a remote log learns of removals from the reply.
     if commit_ts < log.retained_after:
         raise IndexError(f"not all events after {commit_ts} are retained; the oldest is position {log.first_position}")
     return place.position
@@ -119,14 +122,16 @@ def positions_between(log: ReadableLog, lsns: tuple[int, int], times: tuple[int,
 
     All bounds are inclusive, and times are in µs since the Unix epoch. If no event matches, last is less than first.
     """
-    end_lsn = log.lsn
+    end_lsn = log.lsn  # this writes the queued events, so it comes before `position` is read
     first, last = log.first_position, log.position
+
+    # Each bound needs a search only if it lies within the log. An upper bound before the log matches nothing.
     if lsns[0] > log.first_lsn:
         first = max(first, log.find("lsn", lsns[0]).position)
     if lsns[1] < end_lsn:
         last = min(last, log.find("lsn", lsns[1]).position if lsns[1] >= log.first_lsn else 0)
     if times[0] > log.retained_after:
-        first = max(first, log.find("time", times[0] - 1).position)
+        first = max(first, log.find("time", times[0] - 1).position)  # "time" finds the first event after its argument
     if times[1] < log.commit_ts:
         last = min(last, log.find("time", times[1]).position - 1 if times[1] >= log.retained_after else 0)
     return first, last
@@ -181,6 +186,7 @@ def author_of(log: ReadableLog, txid: int, times: tuple[int, int]) -> Generator[
     """
     position, place = log.find("time", times[0]).position, None
     while found := some_records(log, position, place):
+        # Only the leading fields are decoded, until the transaction is found.
         bodies = (each for located in found for each in bodies_of("event log", located.record))
         for count, (own, body) in enumerate(bodies, 1):
             head = decode_event_head(body)
@@ -205,7 +211,7 @@ def read_batch(
     batch = []
     for located in _until_damage(log.records(position, after, read_bytes=max(size, _READ_BYTES_MIN)), after_lsn):
         record, _, _, end = located
-        if record.term > through:
+        if record.term > through:  # the position of the record's first event
             break
         if end.lsn > after_lsn:
             batch.append(located)

@@ -37,6 +37,7 @@ class Pauses:
         try:
             self._pauses = read_checked(disk, path, list[_Pause]) if _NAME in disk.names(directory) else []
         except CorruptData as error:
+            # The pauses are only additional evidence, so the member can start without them.
             logger.warning(
                 "%s; the commit times of removed events can no longer be compared with those of peers", error
             )
@@ -52,14 +53,18 @@ class Pauses:
 
         No events may be removed meanwhile. Raises OSError or DamagedHistory.
         """
-        longest = sorted(each for each in self._pauses if each[1] > after_ts)  # a sorted list is a heap
+        longest = sorted((length_us, end_ts) for length_us, end_ts in self._pauses if end_ts > after_ts)
         # A crash may have prevented the removal of events whose pauses are already known.
         previous_ts = max(after_ts, self._events.retained_after, *(end_ts for _, end_ts in longest))
+
+        # A sorted list is a heap, from which the shortest pause is dropped first. Reading may take long, so it is done
+        # in steps.
         now = asyncio.get_running_loop().time
         step_began = now()
         for head in self._events.heads(previous_ts) if previous_ts < through_ts else ():
             if head.commit_ts > through_ts:
                 break
+            # The scan begins a little earlier, and the parts of a large event repeat their timestamp.
             if head.commit_ts > previous_ts:
                 heapq.heappush(longest, (head.commit_ts - previous_ts, head.commit_ts))
                 previous_ts = head.commit_ts
@@ -68,6 +73,7 @@ class Pauses:
             if now() - step_began > _STEP_SECONDS:
                 await asyncio.sleep(OTHERS_SHARE * _STEP_SECONDS)
                 step_began = now()
+
         if longest or self._pauses:
             self._pauses = longest
             write_file(self._disk, self._path, encode_checked(longest))

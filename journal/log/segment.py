@@ -38,6 +38,9 @@ MARKER = 0xB5
 TRAILER = 0x5B
 _HEADER = struct.Struct("<BBHIIQQI")
 _CHECKED = struct.Struct("<BBHIIQQ")
+"""The header without its CRC."""
+_LENGTH_FIELD = slice(4, 8)
+"""Where a header has the length of the payload."""
 HEADER_BYTES = _HEADER.size
 OVERHEAD_BYTES = HEADER_BYTES + 1
 PAYLOAD_BYTES_MAX = (1 << 31) - 1
@@ -49,6 +52,7 @@ _FIRST_READ_BYTES = 64 << 10
 """Size of the first read, which usually reaches the end of the records in a new segment."""
 _ZEROS = bytes(1 << 20)
 _RECORD_START = re.compile(b"(?=%c[^\\x00]\\x00\\x00)" % MARKER)
+"""Matches where a record may begin: at the marker, a kind, and the two spare bytes."""
 _crc32 = zlib.crc32
 
 Header = TypeVar("Header")
@@ -79,6 +83,7 @@ class ForgivingReader:
             if error.errno not in UNREADABLE:
                 raise
 
+        # One bad sector fails the whole read, so read the range again sector by sector.
         end = min(offset + length, self.size())
         sectors = range(offset - offset % _SECTOR_BYTES, end, _SECTOR_BYTES)
         return b"".join(map(self._read_sector, sectors))[offset - sectors.start : end - sectors.start]
@@ -89,13 +94,15 @@ class ForgivingReader:
         except OSError as error:
             if error.errno not in UNREADABLE:
                 raise
-            return b"\xff" * _SECTOR_BYTES
+            return b"\xff" * _SECTOR_BYTES  # not zeros, which would look like a torn write or the end of the records
 
 
 class Record:
     """A record's file offset, its header fields, and a copy of its payload.
 
     Args:
+        index, term: In the Raft log, those of the entry. In the event log, the index of the Raft entry that produced
+            the events, and the *position* of the first of them.
         stored_bytes: Size of the payload in the file, if compression makes it differ from `len(payload)`.
     """
 
@@ -144,10 +151,13 @@ def read_record(file: Readable, path: str, seed: int, offset: int, length: int |
             header = file.read(HEADER_BYTES, offset)
             if len(header) < HEADER_BYTES:
                 raise CorruptData(f"{path} at offset {offset}: the file ends within a record header")
-            length = int.from_bytes(header[4:8], "little")
+
+            # The length has not passed the CRC yet, and a damaged one must not allocate gigabytes.
+            length = int.from_bytes(header[_LENGTH_FIELD], "little")
             if offset + length > file.size():
                 raise CorruptData(f"{path} at offset {offset}: invalid record length {length}")
         data = file.read(length + OVERHEAD_BYTES, offset)
+
     record, reason = _parse(memoryview(data), 0, seed, offset)
     if record is None:
         raise CorruptData(f"{path} at offset {offset}: {reason}")
@@ -175,12 +185,14 @@ def create_segment(disk: Disk, path: str, size: int, header: bytes, *, spare: st
     if spare:
         disk.rename(spare, path)
     file = disk.open(path, create=not spare)
+
     try:
         file.allocate(size)
         file.write(header, 0)
         file.fsync()
         disk.fsync_directory(path.rpartition("/")[0])
     except OSError:
+        # A file without a header would end up between two segments, where it counts as damage.
         file.close()
         disk.remove(path)
         raise
@@ -197,7 +209,9 @@ def segment_sequences(names: list[str], prefix: str, suffix: str = ".log") -> li
 def decode_segment_header(log_name: str, path: str, payload: bytes, model: type[Header], version: int) -> Header:
     """Decode a header record, whose first field is at most `version`. Raises UnknownFormat or CorruptData."""
     try:
-        if (found := msgspec.msgpack.decode(payload)[0]) not in range(1, version + 1):
+        # The version is read by itself first, so that a newer layout is not reported as damage.
+        found = msgspec.msgpack.decode(payload)[0]
+        if found not in range(1, version + 1):
             raise UnknownFormat(f"{path}: {log_name} format {found}, expected {version}")
         return msgspec.msgpack.decode(payload, type=model)
     except (msgspec.MsgspecError, IndexError, TypeError) as error:
@@ -211,13 +225,17 @@ def clean_tail(log_name: str, disk: Disk, file: DiskFile, path: str, end: int, s
     previous process may have stopped between a write and its fsync. Raises NodeFatal.
     """
     with fatal_io(f"{log_name}: cannot prepare {path}"):
+        # Truncating and allocating again gives zeros without writing them.
         if not is_zero(ForgivingReader(file), end, file.size()):
             file.truncate(end)
+
+        # A node must be able to start on a full disk. It then reports a smaller size, and rejects proposals sooner.
         try:
             file.allocate(size)
         except OSError as error:
             if error.errno not in DISK_FULL:
                 raise
+
         file.fsync()
         disk.fsync_directory(path.rpartition("/")[0])
     return file.size()
@@ -232,14 +250,18 @@ def release_unused_space(disk: Disk, directory: str) -> None:
     for name in names:
         if name.endswith("-spare.tmp"):
             disk.remove(f"{directory}/{name}")
-    if not (segments := [name for name in names if name.endswith(".log")]):
+
+    segments = [name for name in names if name.endswith(".log")]
+    if not segments:
         return
     file = disk.open(f"{directory}/{max(segments)}")
     try:
+        # Search backward for the last byte that is not zero. It ends the last record, whose trailer is never zero.
         size = file.size()
         for begin, end in reversed(file.written(0, size)):
             for start in reversed(range(begin, end, _FIRST_READ_BYTES)):
-                if used := len(file.read(min(_FIRST_READ_BYTES, end - start), start).rstrip(b"\0")):
+                used = len(file.read(min(_FIRST_READ_BYTES, end - start), start).rstrip(b"\0"))
+                if used:
                     file.truncate(min(start + used + _SECTOR_BYTES, size))  # zeros mark the end of the records
                     return
     finally:
@@ -253,14 +275,19 @@ def _parse(data: memoryview, start: int, seed: int, base: int) -> tuple[Record |
     marker, kind, spare, length, batch, index, term, crc = _HEADER.unpack_from(data, start)
     if marker != MARKER or spare:
         return None, f"no record starts here (first byte {marker:#04x})"
+
+    # The CRC covers the payload, so the length must be used before it is verified.
     body = start + HEADER_BYTES
     if length > PAYLOAD_BYTES_MAX or body + length + 1 > len(data):
         return None, f"record of {length} bytes reaches past the end of the file"
     payload = data[body : body + length]
     if _crc32(payload, _crc32(data[start : start + HEADER_BYTES - 4], seed & 0xFFFFFFFF)) != crc:
         return None, "checksum mismatch"
+
+    # The CRC does not cover the trailer, whose purpose is that no record ends with a zero.
     if data[body + length] != TRAILER:
         return None, "the record's last byte is wrong"
+
     if kind & COMPRESSED:
         whole = decompress(payload)
         if whole is None:
@@ -300,27 +327,35 @@ def scan(
 def _scan(
     file: Readable, path: str, seed: int, start: int, last: bool, end: int | None, read_bytes: int
 ) -> Iterator[Record]:
+    """Implement `scan`. Raises OSError where that raises CorruptData for an unreadable file."""
     size = file.size() if end is None else end
-    window = memoryview(b"")
+    window = memoryview(b"")  # the bytes of the file from the offset `base` on
     base = offset = start
-    batch = 0
+    batch = 0  # the fsync counter of the last sound record
     piece_bytes = min(read_bytes, _FIRST_READ_BYTES)
     while offset < size:
+        # Read on if the window lacks the next header. The reads grow, because many scans need only a few records.
         have = base + len(window) - offset
         if have < HEADER_BYTES and base + len(window) < size:
             window, base = memoryview(file.read(piece_bytes, offset)), offset
             have = len(window)
             piece_bytes = min(read_bytes, 16 * piece_bytes)
+
+        # Read again if the window ends within this record, unless the length is implausible.
         if have >= HEADER_BYTES and window[offset - base] == MARKER:
             needed = int.from_bytes(window[offset - base + 4 : offset - base + 8], "little") + OVERHEAD_BYTES
             if needed > have and base + len(window) < size and offset + needed <= size:
                 window, base = memoryview(file.read(max(needed, piece_bytes), offset)), offset
+
         record, reason = _parse(window, offset - base, seed, offset)
         if record is None:
+            # Before a known end, nothing can be torn or unused. An `end` that is the file's size says nothing, because
+            # a finished segment has unused space too.
             if end is not None and end < file.size():
                 raise CorruptData(f"{path} at offset {offset}: {reason}")
             _raise_if_corrupt(file, path, seed, offset, size, batch, reason, last)
             return
+
         batch = record.batch
         yield record
         offset = record.end
@@ -340,6 +375,7 @@ def sound_records(file: Readable, path: str, seed: int, start: int = 0) -> Itera
                 yield record
             return
         except CorruptData:
+            # `offset` is the end of the last sound record, and so the start of the damage.
             offset = _next_sound_offset(file, seed, offset)
 
 
@@ -351,6 +387,7 @@ def _next_sound_offset(file: Readable, seed: int, damaged_offset: int) -> int | 
     if following is not None and (_is_sound(file, seed, following) or is_zero(file, following, file.size())):
         return following
 
+    # Otherwise search the rest of the file. The chunks overlap, so that no header is split between two.
     for begin, end in file.written(damaged_offset + 1, file.size()):
         for base in range(begin, end, len(_ZEROS)):
             chunk = file.read(len(_ZEROS) + HEADER_BYTES, base)
@@ -362,7 +399,8 @@ def _next_sound_offset(file: Readable, seed: int, damaged_offset: int) -> int | 
 
 def announced_end(file: Readable, offset: int) -> int | None:
     """Return the end of the record at `offset` according to its header, or None if no record ends there."""
-    end = offset + OVERHEAD_BYTES + int.from_bytes(file.read(HEADER_BYTES, offset)[4:8], "little")
+    length = int.from_bytes(file.read(HEADER_BYTES, offset)[_LENGTH_FIELD], "little")
+    end = offset + OVERHEAD_BYTES + length
     return end if has_trailer_before(file, end) else None
 
 
@@ -372,19 +410,26 @@ def has_trailer_before(file: Readable, offset: int) -> bool:
 
 
 def _is_sound(file: Readable, seed: int, offset: int) -> bool:
+    """Check whether a record that passes all its checks begins at `offset`."""
     end = announced_end(file, offset)
-    return end is not None and _parse(memoryview(file.read(end - offset, offset)), 0, seed, offset)[0] is not None
+    if end is None:
+        return False
+    record, _ = _parse(memoryview(file.read(end - offset, offset)), 0, seed, offset)
+    return record is not None
 
 
 def read_stream(stream: BinaryIO, path: str, seed: int) -> Iterator[Record]:
     """Read the records of a buffered stream that holds whole records only. Raises CorruptData."""
     offset = 0
     while header := stream.read(HEADER_BYTES):
-        data, missing = bytearray(header), int.from_bytes(header[4:8], "little") + 1
+        data = bytearray(header)
+        missing = int.from_bytes(header[_LENGTH_FIELD], "little") + len(_TRAILER_BYTES)
+
         # Read in chunks, so that a corrupt length cannot allocate gigabytes.
         while missing and (chunk := stream.read(min(missing, READ_BYTES_DEFAULT))):
             data += chunk
             missing -= len(chunk)
+
         record, reason = _parse(memoryview(data), 0, seed, offset)
         if record is None:
             raise CorruptData(f"{path} at offset {offset}: {reason}")
@@ -401,7 +446,7 @@ def is_zero(file: Readable, start: int, end: int) -> bool:
     for begin, stop in file.written(start, end):
         while begin < stop:
             piece = file.read(min(len(_ZEROS), stop - begin), begin)
-            if not piece:
+            if not piece:  # the file ends before `end`
                 return True
             if piece != (_ZEROS if len(piece) == len(_ZEROS) else _ZEROS[: len(piece)]):
                 return False
@@ -415,39 +460,47 @@ def _raise_if_corrupt(
     """Return if the bytes at `offset` are a clean end or a torn record; raise CorruptData otherwise."""
     if is_zero(file, offset, size):
         return
+
     # Store the message rather than an exception, whose traceback would form a cycle with this frame and keep `rest`
     # alive.
     message = f"{path} at offset {offset}: {reason}"
-    if not last:
+    if not last:  # a segment is fsynced before the next one is created
         raise CorruptData(message)
+
+    # A crash leaves each sector either written or as it was, which is zero. Anything else is damage.
     rest = file.read(size - offset, offset)
-    marker = rest[0]
-    if marker == 0:
-        extent = 1
-    else:
-        extent = HEADER_BYTES
-        if len(rest) >= HEADER_BYTES and marker == MARKER:
-            length = int.from_bytes(rest[4:8], "little")
-            if length + OVERHEAD_BYTES <= len(rest):
-                extent = length + OVERHEAD_BYTES
-            elif any(rest[HEADER_BYTES:]):
-                # A length that reaches past the end of the file is plausible only if the header itself was torn.
-                extent = HEADER_BYTES
-    if not _has_unwritten_sector(rest, offset, extent):
+    if not _has_unwritten_sector(rest, offset, _record_extent(rest, offset)):
         raise CorruptData(message)
+
+    # A later batch is written only after this one was durable, so the zeros are damage too.
     if _follows_later_batch(rest, offset, seed, batch):
         raise CorruptData(f"{message}, but it is followed by records that were fsynced later")
 
 
+def _record_extent(rest: bytes, offset: int) -> int:
+    """Return how many bytes of `rest`, which begins at `offset` in its file, to examine as one invalid record."""
+    # Not even the marker is there. The write was torn only if nothing reached the rest of that sector.
+    if rest[0] == 0:
+        return min(_SECTOR_BYTES - offset % _SECTOR_BYTES, len(rest))
+
+    if len(rest) >= HEADER_BYTES and rest[0] == MARKER:
+        record_bytes = int.from_bytes(rest[_LENGTH_FIELD], "little") + OVERHEAD_BYTES
+        if record_bytes <= len(rest):
+            return record_bytes
+
+    # A wrong marker, or a length that reaches past the end of the file, is plausible only if the header was torn.
+    return HEADER_BYTES
+
+
 def _has_unwritten_sector(rest: bytes, offset: int, extent: int) -> bool:
-    """Check whether the record's bytes in any one sector are all zeros or missing."""
+    """Check whether the first `extent` bytes of `rest` are all zeros or missing in any one sector of the file."""
     if extent > len(rest):
         return True
+
     position = 0
     while position < extent:
-        share = min(_SECTOR_BYTES - (offset + position) % _SECTOR_BYTES, max(extent, 1) - position)
-        if extent == 1:
-            share = min(_SECTOR_BYTES - offset % _SECTOR_BYTES, len(rest))
+        left_in_sector = _SECTOR_BYTES - (offset + position) % _SECTOR_BYTES
+        share = min(left_in_sector, extent - position)
         if not any(rest[position : position + share]):
             return True
         position += share
@@ -456,6 +509,8 @@ def _has_unwritten_sector(rest: bytes, offset: int, extent: int) -> bool:
 
 def _follows_later_batch(rest: bytes, offset: int, seed: int, batch: int) -> bool:
     """Check whether a valid record with a batch number greater than `batch` + 1 occurs after `offset`."""
+    # `batch` is that of the last sound record, so the invalid one may belong to the next. The sectors of one batch
+    # reach the disk in any order, so only a batch after that proves anything.
     view = memoryview(rest)
     position = rest.find(MARKER, 1)
     while position >= 0:

@@ -45,6 +45,7 @@ NOTHING = Snapshot(FORMAT_VERSION, 0, 0, 0, b"", [])
 
 def save_snapshot(disk: Disk, directory: str, snapshot: Snapshot) -> None:
     """Replace the snapshot file atomically and durably. Raises NodeFatal."""
+    # The file begins with the length of the encoded snapshot, which does not count the checksum.
     path, content = f"{directory}/{FILE_NAME}", encode_checked(snapshot)
     with fatal_io(f"cannot write {path}"):
         write_file(disk, path, (len(content) - CHECKSUM_BYTES).to_bytes(_LENGTH_BYTES, "little") + content)

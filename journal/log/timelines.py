@@ -63,8 +63,10 @@ class Timelines(msgspec.Struct, array_like=True, frozen=True):
 
     def translate(self, lsn: int) -> int | None:
         """Translate `lsn` to the current timeline, or return None if it is not in this timeline's history."""
+        # Each timeline's LSNs lie between its offset and the next one's.
         if lsn >= self.offset:
             return lsn
+
         offsets = [0, *(branch.offset for branch in self.branches)]
         place = max(place for place, offset in enumerate(offsets) if offset <= lsn)
         translated = lsn - offsets[place] + self.offset
@@ -89,6 +91,7 @@ class Timelines(msgspec.Struct, array_like=True, frozen=True):
         Raises:
             TooManyTimelines: The LSN space is exhausted.
         """
+        # 24 bits of the hash, in steps of 4 GiB, give an offset below 2^56.
         drawn = int.from_bytes(hashlib.sha256(seed).digest()[:3], "big") << 32
         offset = self.offset + _GAP_BYTES_MIN + drawn
         if offset > _OFFSET_MAX:
@@ -118,6 +121,8 @@ def decode_timelines(path: str, content: bytes) -> Timelines:
 def save_timelines(disk: Disk, directory: str, timelines: Timelines) -> None:
     """Write the timelines file atomically and durably. Raises OSError."""
     path = f"{directory}/{FILE_NAME}"
+
+    # The file is one record, which gives it a CRC.
     record = encode_record(0, 0, 0, 0, 0, msgspec.msgpack.encode(timelines))
     create_segment(disk, f"{path}.tmp", len(record), record).close()
     disk.rename(f"{path}.tmp", path)
