@@ -75,6 +75,7 @@ from journal.event import (
     Write,
     WriteKind,
 )
+from journal.invariants import Check, checked_by
 from journal.settings import BULK_KEYS_MAX_DEFAULT, KEYS_MAX_DEFAULT, WINDOW_US_DEFAULT
 
 LOCK_OF_STRENGTH = {
@@ -84,12 +85,15 @@ LOCK_OF_STRENGTH = {
     EXCLUSIVE: int(LockStrength.EXCLUSIVE),
 }
 _RECALL_US_MIN = 1_000_000
+_UNLIMITED = 1 << 62
 _WRITE_KINDS = frozenset(range(WriteKind.PIECE))
+"""The kinds that a proposal's own writes may have. Chunks and DERIVE steps occur only in fragments (`_PART_KINDS`)."""
 _LOCK_KINDS = _WRITE_KINDS | frozenset(map(int, LockStrength))
 _PART_KINDS = frozenset(range(len(STRENGTH)))
 _KINDS_OUTSIDE_RANGES = frozenset(
     map(int, (WriteKind.UNCHECKED, LockStrength.KEY_SHARE, LockStrength.SHARE, WriteKind.PIECE))
 )
+"""The kinds of access that do not conflict with a range that a SERIALIZABLE transaction has read."""
 _COMMITTED = Outcome.COMMITTED
 _UNKNOWN_KIND = Verdict(Outcome.MALFORMED, reason="unknown kind of write or lock")
 
@@ -163,11 +167,13 @@ def relations_of(writes: Sequence[Write], locks: Iterable[Lock]) -> tuple[int, l
     """
     strongest: dict[bytes, int] = {}
     keys_count = 0
-    # Most fragments write one relation, and then need no Python work per key.
+
     kinds = [kind for _, _, kind in writes]
     checked = {kind for kind in set(kinds) if STRENGTH[kind]}
     written = [key for key, _, _ in writes] if checked else []
-    if checked and (prefix := min(written)[:RELATION_BYTES]) == max(written)[:RELATION_BYTES]:
+    if checked and min(written)[:RELATION_BYTES] == max(written)[:RELATION_BYTES]:
+        # Most fragments write one relation, and then need no Python work per key.
+        prefix = written[0][:RELATION_BYTES]
         keys_count = sum(map(kinds.count, checked))
         strongest[prefix] = max([STRENGTH[kind] for kind in checked])
     elif checked:
@@ -177,6 +183,7 @@ def relations_of(writes: Sequence[Write], locks: Iterable[Lock]) -> tuple[int, l
                 keys_count += times
                 if strength > strongest.get(prefix, 0):
                     strongest[prefix] = strength
+
     for key, kind in locks:
         keys_count += 1
         strength = STRENGTH[kind]
@@ -223,17 +230,34 @@ class Adjudicator:
         self.known_since = commit_ts if history is not None else 0
         self.kept_since = NEVER
         self.floor = 0
+
         self._history = history
         self._may_forget = history is not None
         self._removed_through = removed_through
+
+        # The last change of each catalog object, and all changes as (commit timestamp, object id) for pruning.
         self._catalog: dict[int, int] = {}
         self._catalog_order: deque[tuple[int, int]] = deque()
         self._catalog_since = 0  # schema changes are known after both this timestamp and `known_since`
+
         self._recent = Generations()
         self._large: deque[_Large] = deque()
         self._arriving: list[Lock] = []  # `Event.relations` of all parts so far of the bulk event being restored
         self._rare_ts = 0  # timestamp of the last event that the per-key dictionaries do not fully cover
 
+    def _check_judge(self, proposal: Proposal, timestamp: int, staged: StagedFragments | None = None) -> Check:
+        position, commit_ts, floor = self.position, self.commit_ts, self.floor
+        verdict = yield
+        assert self.floor >= floor, "a floor is never withdrawn"
+        if self.position == position:
+            assert self.commit_ts == commit_ts, "only a commit advances log time"
+            assert not verdict.committed or verdict.position <= position, "a duplicate names an earlier event"
+        else:
+            assert verdict == Verdict(_COMMITTED, position + 1, self.commit_ts), "positions are contiguous"
+            assert self.commit_ts > max(commit_ts, proposal.snapshot), "a commit follows all that it may have read"
+            assert self.commit_ts >= timestamp, "closed timestamps rely on this"
+
+    @checked_by(_check_judge)
     def judge(self, proposal: Proposal, timestamp: int, staged: StagedFragments | None = None) -> Verdict:
         """Decide whether a proposal commits and, if it does, record the keys that it wrote or locked.
 
@@ -245,17 +269,29 @@ class Adjudicator:
         """
         snapshot = proposal.snapshot
         commit_ts = timestamp if timestamp > self.commit_ts else self.commit_ts + 1
+
+        # An old snapshot is rejected only if an event after it has left the window. The comparisons spare nearly every
+        # proposal the call.
         horizon = commit_ts - self.window_us
         if snapshot < horizon and snapshot < self.commit_ts and self._is_too_old(snapshot, horizon):
             return Verdict(Outcome.TOO_OLD)
+
+        # After a restart or early pruning, the events since the snapshot must be loaded first.
         if snapshot < self.known_since:
             self._recall(snapshot)
+
+        # A repeated proposal gets its first verdict. `known` is (position, commit_ts). A record from before the window
+        # is ignored, because not every member still has it.
         recent = self._recent
         known = recent.commit_of(proposal.txid)
         if known is not None and known[1] > self.commit_ts - self.window_us:
             return Verdict(_COMMITTED, *known)
+
+        # The commit timestamp must be later than the snapshot.
         if snapshot > self.commit_ts and snapshot >= commit_ts:
             return Verdict(Outcome.MALFORMED, reason="the snapshot is ahead of the journal")
+
+        # Look for a conflict, unless nothing has committed since the snapshot.
         writes, locks = proposal.writes, proposal.locks
         count = len(writes) + len(locks)
         bulk = (count if staged is None else count + staged.keys_count) > self.bulk_keys_max  # `is_bulk`, inlined
@@ -263,10 +299,15 @@ class Adjudicator:
             conflict = self._conflict(proposal, snapshot, staged, bulk)
             if conflict is not None:
                 return conflict
+
+        # A large transaction commits only with all its writes.
         if proposal.fragments and (staged is None or staged.fragments_count != proposal.fragments):
             if staged is None or not staged.fragments_count:  # A retry can succeed.
                 return Verdict(Outcome.TOO_OLD, reason="The transaction's writes expired before it could commit.")
             return Verdict(Outcome.MALFORMED, reason="fragments are missing")
+
+        # The proposal commits, so record its keys for later checks. The kinds are validated before anything is
+        # recorded: the proposal comes from the network, and must neither raise an exception nor leave a trace.
         position = self.position + 1
         try:
             if bulk or staged is not None or count > FEW_KEYS:
@@ -278,11 +319,14 @@ class Adjudicator:
                 for key, kind in locks:
                     if kind not in _LOCK_KINDS:
                         return _UNKNOWN_KIND
+                    # A lock on a whole relation makes later checks look up each key's relation too.
                     if len(key) == RELATION_BYTES:
                         self._rare_ts = commit_ts
                 recent.add(position, commit_ts, proposal.txid, writes, locks)
         except (IndexError, TypeError):
             return _UNKNOWN_KIND
+
+        # Most commits change no schema and leave nothing to prune.
         if (
             proposal.catalog_changes
             or recent.oldest_ts <= horizon
@@ -290,6 +334,7 @@ class Adjudicator:
             or (self._catalog_order and self._catalog_order[0][0] <= horizon)
         ):
             self._conclude(commit_ts, proposal.catalog_changes)
+
         self.position = position
         self.commit_ts = commit_ts
         return Verdict(_COMMITTED, position, commit_ts)
@@ -313,17 +358,24 @@ class Adjudicator:
             dependencies: Map from catalog object id to version, as described in `Proposal`.
         """
         if snapshot >= self.commit_ts:
-            return None
+            return None  # nothing has committed since
+
+        # An adjudicator that has no event log (`follow_from`) cannot reload, and so cannot rule out a conflict.
         if snapshot < self.known_since:
             self._recall(snapshot)
         if not self._knows_all_since(snapshot):
             return Verdict(Outcome.TOO_OLD)
+
         conflict = self._schema_conflict(txid, dependencies.items(), snapshot)
         if conflict is not None:
             return conflict
+
+        # Keys that no other transaction has touched cannot conflict, unless a bulk or large event (`rare`) may cover
+        # them without listing them.
         rare = snapshot < self._rare_ts
         if not rare and len(writes) + len(locks) > FEW_KEYS:
             writes, locks = self._touched_among(writes, snapshot), self._touched_among(locks, snapshot)
+
         # The check uses only keys and kinds.
         touches = [(key, b"", kind) for key, (_, kind) in writes.items()]
         conflict = self._conflict_by_key(touches, locks.items(), snapshot, rare)
@@ -335,6 +387,8 @@ class Adjudicator:
         Reading all writes of a large transaction back from its spill files would pause the node for seconds.
         """
         found: dict[bytes, Value] = {}
+
+        # Go through the others' keys instead of the transaction's, for as long as they are fewer.
         left = len(items)
         for touched in self._recent.newest_first(snapshot):
             left -= len(touched.keys)
@@ -342,10 +396,12 @@ class Adjudicator:
                 return items
             if not items.keys().isdisjoint(touched.keys):
                 found.update({key: items[key] for key in touched.keys if key in items})
+
         # A small transaction keeps its order, so that it is told of the same key as at COMMIT.
         return items if found and len(items) <= self.bulk_keys_max else found
 
     def _knows_all_since(self, snapshot: int) -> bool:
+        """Check whether the state has all key accesses and all schema changes after `snapshot`."""
         return snapshot >= self.known_since and snapshot >= self._catalog_since
 
     def renew_snapshot(self, proposal: Proposal, staged: StagedFragments | None) -> Generator[None, None, int]:
@@ -360,6 +416,9 @@ class Adjudicator:
             return snapshot  # This member lags, and cannot check the keys that it lacks.
         if snapshot < self.known_since:
             self._recall(snapshot)
+
+        # Relations and ranges must be compared with every later event, which may take long. That is done in steps,
+        # between which further transactions commit, until `reached` has caught up.
         is_bulk = self.is_bulk(proposal, staged)
         relations = dict(self.bulk_relations(proposal, staged)) if is_bulk else {}
         while self._knows_all_since(reached) and (relations or proposal.ranges):
@@ -373,9 +432,12 @@ class Adjudicator:
                 return snapshot
             reached = touched[-1].commit_ts
             yield
-        # There is no yield below, so no other commit can interleave.
+
+        # There is no yield below, so no other commit can interleave. The state may have been pruned during the steps.
         if not self._knows_all_since(snapshot):
             return snapshot
+
+        # The remaining checks look up keys, so their cost does not depend on the number of events.
         conflict = self._schema_conflict(proposal.txid, proposal.dependencies, snapshot)
         if conflict is None and not is_bulk:
             conflict = self._conflict_of_keys(proposal, snapshot, staged)
@@ -388,7 +450,8 @@ class Adjudicator:
         found: list[Touched] = []
         keys_left = _RENEWAL_STEP_KEYS
         for touched in self._recent.oldest_first(after_ts):
-            # `restore` may have been given only the first parts of an event.
+            # `restore` may have been given only the first parts of an event. A step ends only between events, because
+            # the next one continues after a timestamp.
             if touched.commit_ts > self.commit_ts or (keys_left <= 0 and touched.commit_ts != found[-1].commit_ts):
                 break
             found.append(touched)
@@ -404,7 +467,8 @@ class Adjudicator:
     def bulk_relations(self, proposal: Proposal, staged: StagedFragments | None) -> list[Lock]:
         """Return the (relation prefix, LockStrength) pairs that a bulk transaction is checked by, in key order."""
         relations: dict[bytes, int] = dict(staged.relations) if staged is not None else {}
-        for prefix, kind in relations_of(proposal.writes, proposal.locks)[1]:
+        _, own_relations = relations_of(proposal.writes, proposal.locks)
+        for prefix, kind in own_relations:
             if prefix not in relations or STRENGTH[kind] > STRENGTH[relations[prefix]]:
                 relations[prefix] = kind
         return sorted(relations.items())
@@ -451,6 +515,7 @@ class Adjudicator:
             if self._history is None or snapshot < self._removed_through():
                 return True
             return next(iter(self._history(snapshot, horizon)), None) is not None
+
         touched = next(self._recent.oldest_first(snapshot), None)
         return touched is not None and touched.commit_ts <= horizon
 
@@ -459,12 +524,15 @@ class Adjudicator:
     def _conflict(
         self, proposal: Proposal, snapshot: int, staged: StagedFragments | None, is_bulk: bool
     ) -> Verdict | None:
+        """Return the verdict that rejects a proposal because of an event after its snapshot, or None. Hot path."""
+        # A floor is one of the catalog changes too. Schema conflicts take precedence over those of keys.
         if self._catalog_order and self._catalog_order[-1][0] > snapshot:  # Hot path: tested here to save the call.
             if snapshot < self.floor:
                 return _BELOW_FLOOR
             conflict = self._schema_conflict(proposal.txid, proposal.dependencies, snapshot)
             if conflict is not None:
                 return conflict
+
         try:
             if is_bulk:
                 return self._conflict_by_relation(proposal, snapshot, staged)
@@ -472,30 +540,38 @@ class Adjudicator:
                 conflict = self._conflict_by_key(proposal.writes, proposal.locks, snapshot, snapshot < self._rare_ts)
             else:
                 conflict = self._conflict_of_keys(proposal, snapshot, staged)
-        except IndexError:
+        except IndexError:  # from `STRENGTH`
             return _UNKNOWN_KIND
+
+        # Only a SERIALIZABLE transaction lists what it has read.
         if conflict is None and (proposal.reads or proposal.ranges):
             conflict = self._conflict_by_read(proposal.reads, proposal.ranges, snapshot)
         return conflict
 
     def _conflict_of_keys(self, proposal: Proposal, snapshot: int, staged: StagedFragments | None) -> Verdict | None:
+        """Return the first conflict among the keys of a proposal and of its fragments, or None."""
         rare = snapshot < self._rare_ts
         conflict = self._conflict_by_key(proposal.writes, proposal.locks, snapshot, rare)
-        if (
-            conflict is None
-            and staged is not None
-            and (staged.keys is None or self._has_staged_conflict(staged, staged.keys, snapshot))
-        ):
-            conflict = self._conflict_by_staged(staged, snapshot, rare)
-        return conflict
+        if conflict is not None or staged is None:
+            return conflict
+
+        # Comparing sets is far quicker than checking key by key, which is then needed only to name a conflict.
+        if staged.keys is not None and not self._has_staged_conflict(staged, staged.keys, snapshot):
+            return None
+        return self._conflict_by_staged(staged, snapshot, rare)
 
     def _schema_conflict(self, txid: int, dependencies: Iterable[tuple[int, int]], snapshot: int) -> Verdict | None:
+        """Return GIVEN_UP or SCHEMA_CONFLICT if a catalog change after `snapshot` rules the commit out, or None."""
         # `_catalog_order` is in commit order, and has an item for each entry of `_catalog`.
         if not self._catalog_order or self._catalog_order[-1][0] <= snapshot:
             return None  # Hot path: no schema change has followed the snapshot.
+
+        # A status request has reported the transaction as aborted, and has recorded its id as a changed object.
         catalog = self._catalog
         if catalog.get(txid, 0) > snapshot:
             return Verdict(Outcome.GIVEN_UP, winner=self._recent.txid_at(catalog[txid]))
+
+        # A change that the transaction already knew of (`version`) is no conflict, even if it followed the snapshot.
         for oid, version in dependencies:
             changed = catalog.get(oid, 0)
             if changed > version and changed > snapshot:
@@ -506,6 +582,8 @@ class Adjudicator:
         """Return tables that have at least the accesses after `snapshot` to `keys` and to their relations."""
         if snapshot >= self._recent.sealed_ts:
             return self._recent.young
+
+        # The snapshot is older than the young generation, so the wanted keys are collected from all later ones.
         wanted = set(keys)
         if snapshot < self._rare_ts:
             wanted.update([key[:RELATION_BYTES] for key in wanted])
@@ -514,11 +592,18 @@ class Adjudicator:
     def _conflict_by_key(
         self, writes: Collection[Write], locks: Collection[Lock], snapshot: int, rare: bool
     ) -> Verdict | None:
+        """Return a CONFLICT verdict for the first write or lock that conflicts after `snapshot`, or None. Hot path.
+
+        `rare` says that an event since the snapshot is not fully in the per-key dictionaries (`_newest_rare`).
+        """
         last = self._recent.young
         if snapshot < self._recent.sealed_ts:  # Hot path: tested here to save the call.
             last = self._last_accesses([key for key, _, _ in writes] + [key for key, _ in locks], snapshot)
         key_share, share, update, exclusive, stamps = last
         strengths = STRENGTH
+
+        # A checked write is at least an update, so it conflicts with every access except FOR KEY SHARE. With that, only
+        # an exclusive write conflicts. The dictionaries of shared locks are usually empty.
         for key, _, kind in writes:
             strength = strengths[kind]
             if strength and (
@@ -529,6 +614,8 @@ class Adjudicator:
                 or (rare and self._newest_rare(last, key, strength, snapshot))
             ):
                 return self._conflict_verdict(last, key, strength, snapshot)
+
+        # Most locks are a foreign key's FOR KEY SHARE, which conflicts only with an exclusive access.
         for key, kind in locks:
             strength = strengths[kind]
             if (
@@ -543,25 +630,32 @@ class Adjudicator:
         """Check whether a large transaction has a conflict, without the slower search for the key and winner."""
         relations = [(prefix[:RELATION_BYTES], STRENGTH[kind]) for prefix, kind in staged.relations.items()]
         last = self._last_accesses(chain(dict(relations), *keys.by_strength.values()), snapshot)
+
+        # Another transaction may have locked a whole relation, or been checked by it.
+        if any(_newest_excluding(last, prefix, strength) > snapshot for prefix, strength in relations):
+            return True
+
+        # Intersect the keys of each strength with the dictionaries of the strengths that conflict with it.
         *tables, stamps = last
-        return (
-            any(_newest_excluding(last, prefix, strength) > snapshot for prefix, strength in relations)
-            or any(
-                max([stamps[table[key]] for key in table.keys() & chosen], default=0) > snapshot
-                for strength, chosen in keys.by_strength.items()
-                for table in [tables[theirs - 1] for theirs in CONFLICTING[strength]]
-            )
-            or any(large.commit_ts > snapshot and large.keys.excludes(keys) for large in self._large)
-        )
+        for strength, chosen in keys.by_strength.items():
+            for their_strength in CONFLICTING[strength]:
+                table = tables[their_strength - 1]
+                if any(stamps[table[key]] > snapshot for key in table.keys() & chosen):
+                    return True
+
+        # The keys of other large events are not in the dictionaries.
+        return any(large.commit_ts > snapshot and large.keys.excludes(keys) for large in self._large)
 
     def _conflict_by_staged(self, staged: StagedFragments, snapshot: int, rare: bool) -> Verdict | None:
+        """Check the keys of a transaction's fragments one by one, and return the first conflict or None."""
         for touches in staged.writes():
-            if strengths_of(touches.kinds) - {NONE}:
-                # The check uses only keys and kinds.
+            if strengths_of(touches.kinds) - {NONE}:  # a fragment of an index build has no checked key
+                # The check uses only keys and kinds, so the keys stand in for the values.
                 writes = [*zip(touches.keys, touches.keys, touches.kinds, strict=True)]
                 conflict = self._conflict_by_key(writes, (), snapshot, rare)
                 if conflict is not None:
                     return conflict
+
         for locks in staged.locks():
             conflict = self._conflict_by_key((), locks, snapshot, rare)
             if conflict is not None:
@@ -573,6 +667,7 @@ class Adjudicator:
 
         The keys of such events are not in the per-key dictionaries. Return 0 if there is no such event.
         """
+        # An access to a whole relation is recorded under its prefix.
         newest = _newest_excluding(last, key[:RELATION_BYTES], strength)
         for large in self._large:
             if large.commit_ts > snapshot and large.keys.strength(key) + strength >= CONFLICT_SUM:
@@ -580,6 +675,7 @@ class Adjudicator:
         return newest if newest > snapshot else 0
 
     def _conflict_verdict(self, last: LastAccesses, key: bytes, strength: int, snapshot: int) -> Verdict:
+        """Return the CONFLICT verdict for a key that is known to conflict. The winner is the last to access it."""
         # Check both sources even if the dictionaries have a match: a restarted member has more keys in them and must
         # report the same winner.
         newest = max(_newest_excluding(last, key, strength), self._newest_rare(last, key, strength, snapshot))
@@ -588,10 +684,15 @@ class Adjudicator:
     def _conflict_by_relation(
         self, proposal: Proposal, snapshot: int, staged: StagedFragments | None
     ) -> Verdict | None:
+        """Return the first conflict of a bulk transaction, or None.
+
+        Its keys are too many to look up, so the keys of all later events are compared with its relations and hashes.
+        """
         relations = dict(self.bulk_relations(proposal, staged))
         conflict = self._find_relation_conflict(relations, staged, self._recent.newest_first(snapshot))
-        reads, ranges = proposal.reads, proposal.ranges
-        return self._conflict_by_read(reads, ranges, snapshot) if conflict is None and (reads or ranges) else conflict
+        if conflict is None and (proposal.reads or proposal.ranges):
+            return self._conflict_by_read(proposal.reads, proposal.ranges, snapshot)
+        return conflict
 
     def _find_relation_conflict(
         self, relations: Mapping[bytes, int], staged: StagedFragments | None, events: Iterable[Touched]
@@ -602,10 +703,14 @@ class Adjudicator:
         """
         strengths = STRENGTH
         hashes = staged.hashes if staged is not None and staged.hashes else None
+
+        # `asked` has the strength for each relation. Of system relations it has single keys instead, which are also in
+        # `named`.
         asked = {prefix: strengths[kind] for prefix, kind in relations.items()}
         named = {key: strength for key, strength in asked.items() if len(key) > RELATION_BYTES}
         for key, strength in [*named.items()]:  # another bulk transaction may list only the key's relation
             named[key[:RELATION_BYTES]] = max(strength, named.get(key[:RELATION_BYTES], NONE))
+
         for touched in events if asked else ():
             if not touched.is_checked:
                 continue
@@ -613,6 +718,9 @@ class Adjudicator:
                 mine = asked.get(key[:RELATION_BYTES]) or named.get(key)
                 if mine is None or mine + strengths[kind] < CONFLICT_SUM:
                     continue
+
+                # The relation conflicts. In a table, the hashes can show that the keys differ nevertheless: for one
+                # key, or for all keys of another bulk event, whose remaining relations then need no look.
                 if hashes is not None and key >= FIRST_TABLE:
                     if len(key) > RELATION_BYTES and hashes.strength(key) + strengths[kind] < CONFLICT_SUM:
                         continue
@@ -624,6 +732,8 @@ class Adjudicator:
     def _conflict_by_read(
         self, reads: Sequence[bytes], ranges: Sequence[tuple[bytes, bytes]], snapshot: int
     ) -> Verdict | None:
+        """Return a CONFLICT verdict if a key or range that was read has been written after `snapshot`, or None."""
+        # A read conflicts with the same accesses as FOR SHARE does.
         _, _, update, exclusive, stamps = last = self._last_accesses(reads, snapshot)
         rare = snapshot < self._rare_ts
         for key in reads:
@@ -636,15 +746,21 @@ class Adjudicator:
         return self._find_range_conflict(ranges, self._recent.newest_first(snapshot))
 
     def _find_range_conflict(self, ranges: Sequence[tuple[bytes, bytes]], events: Iterable[Touched]) -> Verdict | None:
+        """Return a CONFLICT verdict for the first write in `events` that lies in one of the `ranges`, or None."""
+        # `ends[n]` is the greatest end of the first n ranges. The ranges may overlap, and a key lies in one of them if
+        # it is below the greatest end of those that begin at or before it.
         ordered = sorted(ranges)
-        lows, ends = [low for low, _ in ordered], [b"", *accumulate([high for _, high in ordered], max)]
+        lows = [low for low, _ in ordered]
+        ends = [b"", *accumulate([high for _, high in ordered], max)]
+
         # Only the relations of a bulk event are known, so it may have written to any range in them.
         relations = [low[:RELATION_BYTES] for low in lows]
         for touched in events if ranges else ():
             for key, kind in zip(touched.keys, touched.kinds, strict=True):
                 if kind in _KINDS_OUTSIDE_RANGES:
                     continue
-                if key < ends[bisect_right(relations if len(key) == RELATION_BYTES else lows, key)]:
+                begun_count = bisect_right(relations if len(key) == RELATION_BYTES else lows, key)
+                if key < ends[begun_count]:
                     return Verdict(Outcome.CONFLICT, key=key, winner=touched.txid)
         return None
 
@@ -653,30 +769,33 @@ class Adjudicator:
     def _remember_large(
         self, proposal: Proposal, position: int, commit_ts: int, staged: StagedFragments | None, is_bulk: bool
     ) -> None:
+        """Record a commit that is bulk, has fragments, or has many keys. Raises IndexError for an unknown kind."""
         txid = proposal.txid
         self._note_relation_locks(proposal.locks, commit_ts)
         if is_bulk:
             relations = self.bulk_relations(proposal, staged)
             hashes = None if staged is None else staged.hashes
             self._remember_bulk(position, commit_ts, txid, relations, proposal.locks, hashes)
-        elif staged is None:
+            return
+        if staged is None:
             self._recent.add_large(position, _touched(commit_ts, txid, proposal.writes, proposal.locks))
-        else:
-            # Build all records before storing the first, so that an unknown kind leaves the state unchanged.
-            is_noted = staged.keys is None
-            touched = [_touched(commit_ts, txid, proposal.writes, proposal.locks)]
-            touched.extend(
-                Touched(
-                    commit_ts, txid, touches.keys, touches.kinds, bool(strengths_of(touches.kinds) - {NONE}), is_noted
-                )
-                for touches in staged.writes()
-            )
-            touched.extend(_touched(commit_ts, txid, (), locks, is_noted=is_noted) for locks in staged.locks())
-            for each in touched:
-                self._recent.add_large(position, each)
-            if staged.keys is not None:
-                self._large.append(_Large(commit_ts, staged.keys))
-                self._rare_ts = commit_ts
+            return
+
+        # Build all records before storing the first, so that an unknown kind leaves the state unchanged. The keys of
+        # the fragments go into the dictionaries only if they are not at hand as sets.
+        is_noted = staged.keys is None
+        records = [_touched(commit_ts, txid, proposal.writes, proposal.locks)]
+        for touches in staged.writes():
+            is_checked = bool(strengths_of(touches.kinds) - {NONE})
+            records.append(Touched(commit_ts, txid, touches.keys, touches.kinds, is_checked, is_noted))
+        records.extend(_touched(commit_ts, txid, (), locks, is_noted=is_noted) for locks in staged.locks())
+        for record in records:
+            self._recent.add_large(position, record)
+
+        # Keeping the sets takes no time, whereas filling the dictionaries would delay every later COMMIT.
+        if staged.keys is not None:
+            self._large.append(_Large(commit_ts, staged.keys))
+            self._rare_ts = commit_ts
 
     def _remember_bulk(
         self,
@@ -689,12 +808,14 @@ class Adjudicator:
     ) -> None:
         """Record a bulk event, given the result of `bulk_relations` and the locks of its proposal."""
         if hashes:
-            tables = _touched(
-                commit_ts, txid, (), [each for each in relations if each[0] >= FIRST_TABLE], is_noted=False
-            )
+            # The tables stay out of the dictionaries, or every key in them would conflict. Checks use the hashes.
+            table_locks = [(prefix, kind) for prefix, kind in relations if prefix >= FIRST_TABLE]
+            tables = _touched(commit_ts, txid, (), table_locks, is_noted=False)
             tables.hashes = hashes
-            others = [each for each in relations if each[0] < FIRST_TABLE]
-            others += [each for each in locks if len(each[0]) == RELATION_BYTES]
+
+            # The hashes cover neither system relations nor locks on whole relations.
+            others = [(prefix, kind) for prefix, kind in relations if prefix < FIRST_TABLE]
+            others += [(key, kind) for key, kind in locks if len(key) == RELATION_BYTES]
             self._recent.add_large(position, _touched(commit_ts, txid, (), others))
             self._recent.add_large(position, tables)
             self._large.append(_Large(commit_ts, hashes))
@@ -703,18 +824,22 @@ class Adjudicator:
         self._rare_ts = max(self._rare_ts, commit_ts)
 
     def _note_relation_locks(self, locks: Iterable[Lock], commit_ts: int) -> None:
+        """Make later checks look up each key's relation too, if one of these locks is on a whole relation."""
         if any(len(key) == RELATION_BYTES for key, _ in locks):
             self._rare_ts = max(self._rare_ts, commit_ts)
 
     def _remember_event(self, event: Event) -> None:
+        """Record a committed event, or one part of it, so that later checks end as if `judge` had recorded it."""
         if event.locks:
             self._note_relation_locks(event.locks, event.commit_ts)
+
         if event.bulk:
+            # The relations and the blocks of hashes are spread over the parts, so the event is recorded with its last.
             self._arriving = (self._arriving if event.part else []) + event.relations
             if not event.more:
                 pairs, self._arriving = self._arriving, []
                 hashes = KeyHashes(block for block, kind in pairs if kind == KEY_HASHES)
-                relations = [each for each in pairs if each[1] != KEY_HASHES]
+                relations = [(prefix, kind) for prefix, kind in pairs if kind != KEY_HASHES]
                 self._remember_bulk(event.position, event.commit_ts, event.txid, relations, event.locks, hashes)
         elif len(event.writes) + len(event.locks) <= FEW_KEYS:
             self._recent.add(event.position, event.commit_ts, event.txid, event.writes, event.locks)
@@ -722,6 +847,8 @@ class Adjudicator:
             is_part = bool(event.part) or event.more
             touched = _touched(event.commit_ts, event.txid, event.writes, event.locks, has_pieces=is_part)
             self._recent.add_large(event.position, touched)
+
+        # The first part has the catalog changes.
         if not event.part:
             self._conclude(event.commit_ts, event.catalog_changes)
 
@@ -730,21 +857,30 @@ class Adjudicator:
         for oid in catalog_changes:
             self._catalog[oid] = commit_ts
             self._catalog_order.append((commit_ts, oid))
-            self.floor = max(self.floor, _FLOOR_IDS - oid)
+            self.floor = max(self.floor, _FLOOR_IDS - oid)  # negative unless the id is a `floor_id`
+
+        # A long transaction on this node may need events that have left the window.
         horizon = commit_ts - self.window_us
         if horizon > self.kept_since:
             horizon = self.kept_since
+
         # One generation per commit bounds the pause. If that leaves some records of a large event, they are harmless,
         # because no check looks back further than `known_since`.
         recent, dropped_ts = self._recent, 0
         if recent.oldest_ts <= horizon:
             dropped_ts = recent.drop_oldest()
+
+        # Beyond the limit on memory, generations within the window go too, but never the event that is being recorded.
         while recent.keys_count > self.keys_max and recent.oldest_ts < commit_ts and self._may_forget:
             dropped_ts = recent.drop_oldest()
+
         if dropped_ts > self.known_since:
             self.known_since = dropped_ts
             while self._large and self._large[0].commit_ts <= dropped_ts:
                 self._large.popleft()
+
+        # Schema changes are small, so they are pruned only by the window. An object stays if it has changed again
+        # since.
         while self._catalog_order and self._catalog_order[0][0] <= horizon:
             changed_ts, oid = self._catalog_order.popleft()
             self._catalog_since = changed_ts
@@ -763,8 +899,12 @@ class Adjudicator:
         )
         if self._history is None or after >= self.known_since:
             return
-        older = Adjudicator(window_us=1 << 62, bulk_keys_max=self.bulk_keys_max, keys_max=1 << 62)
+
+        # Records can only be appended, so a second adjudicator collects the older ones, without pruning any.
+        older = Adjudicator(window_us=_UNLIMITED, bulk_keys_max=self.bulk_keys_max, keys_max=_UNLIMITED)
         older.restore(self._history(after, self.known_since))
+
+        # Put its state before this one's. Of an object that both know, this one has the later change.
         for oid, commit_ts in older._catalog.items():
             self._catalog.setdefault(oid, commit_ts)
         self._catalog_order.extendleft(reversed(older._catalog_order))
@@ -790,6 +930,7 @@ def _touched(
     is_noted: bool = True,
     has_pieces: bool = False,
 ) -> Touched:
+    """Return the record of these writes and locks. Raises IndexError for a kind that they may not have."""
     keys: list[bytes] = []
     kinds: list[int] = []
     for key, _, kind in writes:
@@ -798,7 +939,8 @@ def _touched(
     for key, kind in locks:
         keys.append(key)
         kinds.append(kind)
+
     write_kinds = _PART_KINDS if has_pieces else _WRITE_KINDS
     if not (write_kinds.issuperset(kinds[: len(writes)]) and _LOCK_KINDS.issuperset(kinds[len(writes) :])):
         raise IndexError(f"unknown kind of write or lock: {min(kinds)} … {max(kinds)}")
-    return Touched(commit_ts, txid, tuple(keys), tuple(kinds), True, is_noted)
+    return Touched(commit_ts, txid, tuple(keys), tuple(kinds), is_checked=True, is_noted=is_noted)

@@ -41,6 +41,7 @@ CONFLICTING = tuple(range(CONFLICT_SUM - strength, CONFLICT_SUM) for strength in
 """By strength: the strengths that conflict with it."""
 
 _IS_OF_STRENGTH = tuple([strength == each for each in STRENGTH] for strength in range(CONFLICT_SUM))
+"""By strength and then by kind: whether the kind has that strength."""
 
 
 class KeyAccesses(msgspec.Struct, gc=False, frozen=True):
@@ -64,6 +65,7 @@ def strengths_of(kinds: Collection[int]) -> set[int]:
     Raises:
         IndexError: A kind is unknown.
     """
+    # The bounds are checked here, because a negative index would not raise an error.
     different = set(kinds)
     if different and not 0 <= min(different) <= max(different) < len(STRENGTH):
         raise IndexError(f"unknown kind of write or lock: {min(different)} … {max(different)}")
@@ -78,10 +80,11 @@ def by_strength(keys: Sequence[bytes], kinds: Sequence[int]) -> Iterable[tuple[i
     """
     strengths = strengths_of(kinds)
     for strength in strengths - {NONE}:
-        yield (
-            strength,
-            keys if len(strengths) == 1 else compress(keys, map(_IS_OF_STRENGTH[strength].__getitem__, kinds)),
-        )
+        if len(strengths) == 1:
+            yield strength, keys
+        else:
+            is_chosen = map(_IS_OF_STRENGTH[strength].__getitem__, kinds)
+            yield strength, compress(keys, is_chosen)
 
 
 class TouchedKeys:

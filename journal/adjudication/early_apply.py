@@ -20,6 +20,7 @@ from collections.abc import Callable
 from typing import Protocol
 
 from journal.event import Event, Write, WriteKind, decode_writes
+from journal.invariants import Check, checked_by
 
 ROWS_PER_STEP = 500
 """Rows staged per step, which takes one to two milliseconds. A single DERIVE write takes as long."""
@@ -63,12 +64,12 @@ class EarlyView(Protocol):
 class _Transaction:
     """Progress of one transaction's fragments."""
 
-    __slots__ = ("come", "has_rows", "is_dropped", "staged", "txid")
+    __slots__ = ("added", "has_rows", "is_dropped", "staged", "txid")
 
     def __init__(self, txid: int) -> None:
         self.txid = txid
-        self.come = 0
-        self.staged = 0
+        self.added = 0  # the fragments that have been queued
+        self.staged = 0  # those of them that the storage view has completely
         self.has_rows = False  # whether the storage view holds any of its rows
         self.is_dropped = False
 
@@ -107,14 +108,12 @@ class EarlyApplyQueue:
         self._rows: list[Write] | None = None  # rows of the first queued fragment, staged up to `_place`
         self._place = 0
         self._unmoved = 0  # published events with rows left to move
-        self._moves_next = False
+        self._moves_next = False  # whether moving comes next, if there is staging to do too
         self._is_scheduled_soon = self._is_scheduled_in_background = False
 
     @property
     def is_full(self) -> bool:
-        """Check whether large transactions should pause sending writes, because this queue or the view has a
-        backlog.
-        """
+        """Check whether large transactions should pause sending, because this queue or the view has a backlog."""
         return self.is_queue_full or self._view.is_behind
 
     @property
@@ -134,7 +133,8 @@ class EarlyApplyQueue:
             if number:
                 return  # the first fragments arrived before the storage view subscribed
             transaction = self._transactions[txid] = _Transaction(txid)
-        transaction.come += 1
+
+        transaction.added += 1
         keeps = len(self._queue) < QUEUE_MAX or self._load is None
         self._queue.append((transaction, index, writes if keeps else None))
         self._schedule()
@@ -143,7 +143,7 @@ class EarlyApplyQueue:
         """Stop tracking a transaction that has aborted or whose event has been published."""
         transaction = self._transactions.pop(txid, None)
         if transaction is not None:
-            transaction.is_dropped = True
+            transaction.is_dropped = True  # `_stage` skips the fragments that are still queued
             if transaction.has_rows:
                 self._view.unstage(txid)
 
@@ -155,7 +155,7 @@ class EarlyApplyQueue:
     def has(self, txid: int, fragments_count: int) -> bool:
         """Check whether all fragments of the transaction were added. The last ones may still be queued."""
         transaction = self._transactions.get(txid)
-        return transaction is not None and transaction.come == fragments_count
+        return transaction is not None and transaction.added == fragments_count
 
     def is_staged(self, txid: int, fragments_count: int) -> bool:
         """Check whether the storage view has stored all rows that an uncommitted transaction has sent so far.
@@ -168,17 +168,24 @@ class EarlyApplyQueue:
     def finish(self, txid: int) -> None:
         """Stage the queued fragments of a transaction now, without yielding to the event loop."""
         transaction = self._transactions[txid]
-        while transaction.staged < transaction.come:
+        while transaction.staged < transaction.added:
             self._stage()
 
+    def _check_publish(self, event: Event) -> Check:
+        transaction = self._transactions[event.txid]
+        assert transaction.staged == transaction.added, "a transaction becomes visible only with all its rows"
+        yield
+
+    @checked_by(_check_publish)
     def publish(self, event: Event) -> None:
         """Pass the last part of a committed event to the storage view, which already holds its other rows."""
-        del self._transactions[event.txid]
+        del self._transactions[event.txid]  # not `drop`, which would discard the rows
         self._view.publish(event)
         self._unmoved += 1
         self._schedule()
 
     def _schedule(self) -> None:
+        """Schedule the next step, unless one that is at least as urgent is scheduled already."""
         # Do not pace the work if a client is waiting for queued fragments or if senders are blocked by unmoved events.
         if self._queue or self._unmoved >= UNMOVED_MAX:
             if not self._is_scheduled_soon:
@@ -221,13 +228,18 @@ class EarlyApplyQueue:
             self._schedule()
 
     def _stage(self) -> None:
+        """Do one step for the first queued fragment: decode it, or stage some of its rows."""
         transaction, index, writes = self._queue[0]
         if not transaction.is_dropped:
+            # Reading and decoding a fragment is a step of its own.
             if self._rows is None:
                 self._rows = decode_writes(self._load(index)) if writes is None and self._load else writes
                 self._place = 0
                 return
-            count = 1 if self._rows and self._rows[0][2] == WriteKind.DERIVE else ROWS_PER_STEP
+
+            # A fragment with DERIVE writes has no others, so the kind of the first decides.
+            is_derived = bool(self._rows) and self._rows[0][2] == WriteKind.DERIVE
+            count = 1 if is_derived else ROWS_PER_STEP
             rows = self._rows[self._place : self._place + count]
             if rows:
                 transaction.has_rows = True
@@ -236,6 +248,8 @@ class EarlyApplyQueue:
             if self._place < len(self._rows):
                 return
             transaction.staged += 1
+
+        # The fragment is done, or no longer needed, so its sender may go on.
         self._rows = None
         self._queue.popleft()
         self._on_room()

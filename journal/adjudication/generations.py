@@ -21,6 +21,7 @@ import msgspec
 from journal.adjudication.conflict_keys import STRENGTH, by_strength
 from journal.adjudication.key_hashes import KeyHashes
 from journal.event import FIRST_ORDERED_ID, Lock, Write
+from journal.invariants import Check, checked_by
 
 GENERATION_RECORDS = 5_450
 """Just under two thirds of a power of two, so that a dictionary with one, two or four keys per event is full."""
@@ -90,11 +91,13 @@ class _Generation:
         self.sorted_txids: Sequence[int] = ()
 
     def seal(self) -> None:
-        self.sorted_txids = _packed(sorted(self.txids[1:]))
+        """Convert the columns to forms that take less memory, and that the garbage collector does not traverse."""
+        self.sorted_txids = _packed(sorted(self.txids[1:]))  # record 0 is a dummy
         self.stamps, self.txids, self.ends = _packed(self.stamps), _packed(self.txids), array("I", self.ends)
         self.keys, self.kinds = tuple(self.keys), bytes(self.kinds)
 
     def records(self, numbers: Iterable[int]) -> Iterator[Touched]:
+        """Yield the records with these numbers."""
         stamps, txids, keys, kinds, ends, large = self.stamps, self.txids, self.keys, self.kinds, self.ends, self.large
         for number in numbers:
             if number in large:
@@ -105,11 +108,14 @@ class _Generation:
 
     def commit_of(self, txid: int) -> tuple[int, int]:
         """Return (position, commit_ts) of a transaction that is in this generation. Positions have no gaps."""
-        stamps = self.stamps[-1 - self.txids[::-1].index(txid) :]
+        # Positions are not stored. Each event has a timestamp of its own, so they are counted back from the last.
+        later_count = self.txids[::-1].index(txid)
+        stamps = self.stamps[-1 - later_count :]
         return self.position + 1 - len(set(stamps)), stamps[0]
 
 
 def _packed(numbers: list[int]) -> Sequence[int]:
+    """Return the numbers in 8 bytes each, if they fit."""
     try:
         return array("q", numbers)
     except OverflowError:  # No gateway makes such an id, but no proposal may raise an exception.
@@ -139,12 +145,22 @@ class Generations:
         self._start_generation()
 
     def _start_generation(self) -> None:
+        """Begin an empty young generation, with the shortcuts by which the hot path reaches its dictionaries."""
         self._young = _Generation()
         self._young_txids: set[int] = set()
         tables = self._young.tables
         self.young: LastAccesses = (*tables, self._young.stamps)
         self._table_of_kind = [tables[strength - 1] if strength else None for strength in STRENGTH]
 
+    def _check_add(self, position: int, commit_ts: int, *_: object) -> Check:
+        young = self._young
+        assert commit_ts >= max(young.stamps[-1], self.sealed_ts), "bisection needs the records in commit order"
+        if self._young_txids:
+            is_new_event = commit_ts > young.stamps[-1]
+            assert position == young.position + is_new_event, "`commit_of` counts positions by timestamps"
+        yield
+
+    @checked_by(_check_add)
     def add(
         self,
         position: int,
@@ -160,6 +176,9 @@ class Generations:
         """
         young, table_of_kind = self._young, self._table_of_kind
         keys, kinds, number = young.keys, young.kinds, _NUMBERS[len(young.stamps)]
+
+        # Every key goes into the columns, for the checks of ranges. One that can conflict also goes into the dictionary
+        # of its strength.
         for key, _, kind in writes:
             keys.append(key)
             kinds.append(kind)
@@ -170,12 +189,15 @@ class Generations:
             kinds.append(kind)
             if (table := table_of_kind[kind]) is not None:
                 table[key] = number
+
+        # A large record is kept as it is, and its keys enter the dictionaries without Python work per key.
         if large is None:
             count = len(writes) + len(locks)
         else:
             for strength, chosen in by_strength(large.keys, large.kinds) if large.is_checked and large.is_noted else ():
                 young.tables[strength - 1].update(dict.fromkeys(chosen, number))
             young.large[number], count = large, len(large.keys) + len(large.hashes or ()) // _HASHES_PER_KEY
+
         young.ends.append(len(keys))
         young.stamps.append(commit_ts)
         young.txids.append(txid)
@@ -183,6 +205,7 @@ class Generations:
         young.position = position
         young.keys_count += count
         self.keys_count += count
+
         if number >= GENERATION_RECORDS or young.keys_count >= GENERATION_KEYS:
             self._seal()
 
@@ -191,21 +214,28 @@ class Generations:
         self.add(position, touched.commit_ts, touched.txid, (), (), touched)
 
     def _seal(self) -> None:
+        """Seal the young generation and begin a new one, unless it is empty."""
         young = self._young
-        if self._young_txids:
-            young.seal()
-            self._sealed.append(young)
-            if count := bisect_left(young.sorted_txids, FIRST_ORDERED_ID):
-                self._note_sealed_below(young.sorted_txids[count - 1] + 1)
-            self.oldest_ts, self.sealed_ts = self._sealed[0].stamps[-1], young.stamps[-1]
-            self._start_generation()
+        if not self._young_txids:
+            return
+        young.seal()
+        self._sealed.append(young)
+
+        # Ids that follow journal order are far greater than those of nodes, and would hide the greatest of these.
+        node_ids_count = bisect_left(young.sorted_txids, FIRST_ORDERED_ID)
+        if node_ids_count:
+            self._note_sealed_below(young.sorted_txids[node_ids_count - 1] + 1)
+
+        self.oldest_ts, self.sealed_ts = self._sealed[0].stamps[-1], young.stamps[-1]
+        self._start_generation()
 
     def _note_sealed_below(self, txid: int) -> None:
+        """Record that `commit_of` must search the sealed generations for the ids below `txid`."""
         self._unsealed_txids = range(max(self._unsealed_txids.start, txid), FIRST_ORDERED_ID)
 
     def put_before(self, older: Generations) -> None:
         """Take over the records of `older`, which end where these begin."""
-        older._seal()
+        older._seal()  # only one generation can be young
         self._sealed[:0] = older._sealed
         self.keys_count += older.keys_count
         self.oldest_ts = min(self.oldest_ts, older.oldest_ts)
@@ -227,6 +257,7 @@ class Generations:
 
     def oldest_first(self, after_ts: int) -> Iterator[Touched]:
         """Yield the records after `after_ts` in log order. Nothing may be added or dropped meanwhile."""
+        # The search begins at 1, because record 0 is a dummy.
         for each in self._after(after_ts):
             yield from each.records(range(bisect_right(each.stamps, after_ts, 1), len(each.stamps)))
 
@@ -237,6 +268,8 @@ class Generations:
 
     def last_accesses(self, keys: set[bytes], after_ts: int) -> LastAccesses:
         """Return the last accesses to `keys`. Those at or before `after_ts` may be missing."""
+        # Record numbers mean nothing outside their generation, so the result gets a list of timestamps of its own.
+        # Later generations overwrite the accesses of earlier ones.
         merged: tuple[_Table, _Table, _Table, _Table] = ({}, {}, {}, {})
         stamps = [0]
         for generation in self._after(after_ts):

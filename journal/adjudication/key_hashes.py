@@ -25,6 +25,8 @@ HASHES_MAX = 4_000_000
 """A transaction with more keys sends no hashes. They must fit into one message to a gateway."""
 
 _ENTRY_BYTES = 8
+_STRENGTH_MASK = 0b11
+"""The bits of an entry that hold its strength, less 1."""
 _BUCKETS = 251  # Each is sorted in one step.
 _PRIME = 3_141_592_653_589_793_239
 """The hash of a key is its remainder. That is cheap, and the entries of consecutive keys compress well."""
@@ -44,6 +46,9 @@ class KeyHashes:
     def add(self, writes: Iterable[Write]) -> None:
         """Add the checked keys among these writes. They can be searched only in a copy that is made from `blocks`."""
         buckets, number_of = self._buckets, int.from_bytes
+
+        # Keys of system relations are listed in full instead (`Fragment.relations`). The strength takes the low bits,
+        # so the entries of one key sort by strength.
         for key, _, kind in writes:
             if (strength := STRENGTH[kind]) and key >= FIRST_TABLE:
                 hashed = number_of(key) % _PRIME
@@ -53,12 +58,13 @@ class KeyHashes:
         """Remove all entries, and yield them in blocks for `add_block`."""
         count = bytes_max // _ENTRY_BYTES
         while self._buckets:
-            entries = array("Q", sorted(self._buckets.popitem()[1]))
+            entries = array("Q", sorted(self._buckets.popitem()[1]))  # a block has entries of one bucket only
             for start in range(0, len(entries), count):
                 yield entries[start : start + count].tobytes()
 
     def add_block(self, block: bytes) -> None:
         """Add the next block. No content raises an exception, because a block comes from the log."""
+        # The first entry names the bucket. A bucket's blocks arrive in order, so appending keeps it sorted.
         bucket = (int.from_bytes(block[:_ENTRY_BYTES], "little") >> 2) % _BUCKETS
         self._buckets[bucket].frombytes(block[: len(block) - len(block) % _ENTRY_BYTES])
 
@@ -66,19 +72,30 @@ class KeyHashes:
         """Return the strength of the strongest access to `key`, or NONE if it is not accessed."""
         hashed = int.from_bytes(key) % _PRIME
         entries = self._buckets[hashed % _BUCKETS]
-        end = bisect_right(entries, hashed << 2 | 3)
-        return (entries[end - 1] & 3) + 1 if end and entries[end - 1] >> 2 == hashed else NONE
+
+        # The key's strongest entry is the last one with its hash.
+        end = bisect_right(entries, hashed << 2 | _STRENGTH_MASK)
+        if end and entries[end - 1] >> 2 == hashed:
+            return (entries[end - 1] & _STRENGTH_MASK) + 1
+        return NONE
 
     def excludes(self, other: KeyHashes | TouchedKeys) -> bool:
         """Check whether the two sets have a common key with conflicting strengths."""
         if isinstance(other, TouchedKeys):
             groups = other.by_strength.items()
             return any(self.strength(key) + strength >= CONFLICT_SUM for strength, keys in groups for key in keys)
+
         for bucket, entries in self._buckets.items():
+            # Consecutive keys have consecutive hashes, so the buckets of two bulk loads often do not overlap at all.
             theirs = other._buckets[bucket]
-            if entries and theirs and entries[0] <= theirs[-1] | 3 and theirs[0] <= entries[-1] | 3:
-                strongest = {entry >> 2: (entry & 3) + 1 for entry in entries}
-                common = [entry for entry in theirs if entry >> 2 in strongest]
-                if any(strongest[entry >> 2] + (entry & 3) + 1 >= CONFLICT_SUM for entry in common):
-                    return True
+            if not entries or not theirs:
+                continue
+            if entries[0] > theirs[-1] | _STRENGTH_MASK or theirs[0] > entries[-1] | _STRENGTH_MASK:
+                continue
+
+            # The entries are sorted, so the strongest of each hash is the one that stays.
+            strongest = {entry >> 2: (entry & _STRENGTH_MASK) + 1 for entry in entries}
+            common = [entry for entry in theirs if entry >> 2 in strongest]
+            if any(strongest[entry >> 2] + (entry & _STRENGTH_MASK) + 1 >= CONFLICT_SUM for entry in common):
+                return True
         return False

@@ -20,6 +20,7 @@ from journal.adjudication.conflict_keys import STRENGTH, KeyAccesses, TouchedKey
 from journal.adjudication.early_apply import EarlyApplyQueue
 from journal.adjudication.key_hashes import KEY_HASHES, KeyHashes
 from journal.event import RELATION_BYTES, Fragment, Lock, Write, decode_writes
+from journal.invariants import Check, checked_by
 from journal.settings import BULK_KEYS_MAX_DEFAULT
 
 FragmentLoader = Callable[[int], Fragment]
@@ -42,14 +43,16 @@ class StagedTransaction:
 
     def __init__(self, txid: int, load: FragmentLoader) -> None:
         self.txid = txid
-        self.sent_at = 0
-        self.indices: list[int] = []
+        self.sent_at = 0  # that of the newest fragment, by which the transaction expires
+        self.indices: list[int] = []  # the Raft index of each fragment
         self.replay_from = 0
         self.keys_count = 0
         self.bytes_count = 0
         self.relations: dict[bytes, int] = {}
         self._with_locks = False
         self._load = load
+
+        # One item for each fragment. None means that it must be read from the Raft log again.
         self._touches: list[KeyAccesses | None] = []
         self._locks: list[list[Lock] | None] = []
         self.keys: TouchedKeys | None = TouchedKeys()
@@ -71,11 +74,13 @@ class StagedTransaction:
         """
         if fragment.number != len(self.indices):
             return False
+
         keeps_keys = writes is not None
         touches = KeyAccesses.of(writes) if writes is not None else None
         self._touches.append(touches)
         self._locks.append(fragment.locks if keeps_keys else None)
         self._keep(touches, fragment.locks)
+
         if not self.indices:
             self.replay_from = index
         self.indices.append(index)
@@ -83,11 +88,14 @@ class StagedTransaction:
         self.keys_count += fragment.keys_count
         self.bytes_count += len(fragment.packed)
         self._with_locks = self._with_locks or bool(fragment.locks)
+
+        # Merge the fragment's relations, keeping the strongest lock on each.
         for prefix, kind in fragment.relations:
             if kind == KEY_HASHES:
                 self.hashes.add_block(prefix)
                 self.hash_blocks.setdefault(fragment.number, []).append((prefix, kind))
                 continue
+            # Whole keys are all that the transaction accesses in their relation, and replace its prefix.
             if len(prefix) > RELATION_BYTES:
                 self.relations.pop(prefix[:RELATION_BYTES], None)
             if prefix not in self.relations or STRENGTH[kind] > STRENGTH[self.relations[prefix]]:
@@ -95,6 +103,7 @@ class StagedTransaction:
         return True
 
     def _keep(self, touches: KeyAccesses | None, locks: list[Lock]) -> None:
+        """Add a fragment's keys to the sets. The sets are given up if they cannot be complete."""
         if self.keys is None:
             return
         if touches is None:
@@ -103,7 +112,7 @@ class StagedTransaction:
         try:
             self.keys.add(touches.keys, touches.kinds)
             if locks:
-                self.keys.add(*zip(*locks, strict=True))
+                self.keys.add(*zip(*locks, strict=True))  # (keys, kinds)
         except IndexError:  # unknown kind: the adjudicator reports it when the proposal arrives
             self.keys = None
 
@@ -158,16 +167,26 @@ class Staging:
         """Return the transactions in the order of their first fragments."""
         return self._transactions.values()
 
+    def _check_add(self, index: int, fragment: Fragment) -> Check:
+        earlier = self._transactions.get(fragment.txid)
+        assert earlier is None or index > max(earlier.indices, default=0), "each Raft entry is applied once, in order"
+        yield
+        assert self.bytes_count == sum(each.bytes_count for each in self._transactions.values())
+
+    @checked_by(_check_add)
     def add(self, index: int, fragment: Fragment) -> StagedTransaction | None:
         """Add a fragment, in log order. Return its transaction, or None if it is out of sequence and ignored."""
         staged = self._transactions.get(fragment.txid)
         if staged is None:
             staged = StagedTransaction(fragment.txid, self._load)
             self._transactions[fragment.txid] = staged
+
+        # Decode the keys now, while no COMMIT waits, unless the transaction is bulk or memory is short.
         keeps_keys = staged.keys_count + fragment.keys_count <= self._keys_max and self.bytes_count < TOUCHES_BYTES_MAX
         writes = decode_writes(fragment.packed) if keeps_keys else None
         if not staged.add(index, fragment, writes):
             return None
+
         self.bytes_count += len(fragment.packed)
         if staged.keys_count > self._keys_max:
             staged.forget_keys()
@@ -189,6 +208,8 @@ class Staging:
 
     def note_commit(self, txid: int, fragments_count: int) -> None:
         """Record that a transaction has committed, or may have, while the others are undecided. Call before `drop`."""
+        # A member that replays the others also meets this proposal, and needs its fragments to reach the same verdict.
+        # If some of them are already gone, no start is early enough.
         staged = self._transactions.get(txid)
         index = staged.replay_from if staged is not None and staged.fragments_count == fragments_count else 0
         for other in self._transactions.values():

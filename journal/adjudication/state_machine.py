@@ -22,6 +22,7 @@ from journal.adjudication.early_apply import EarlyApplyQueue
 from journal.adjudication.staging import FragmentLoader, StagedTransaction, Staging
 from journal.errors import BorealError
 from journal.event import Event, Fragment, Lock, Proposal, Verdict, decode_writes, encode_writes
+from journal.invariants import Check, checked_by
 from journal.log.event_log import EventLog, Part
 
 Subscriber = Callable[[list[Event]], None]
@@ -74,6 +75,16 @@ class StateMachine:
         self.held_position: float = 0
         self.relay: Relay | None = None
 
+    def _check_apply(self, index: int, timestamp: int, proposals: list[Proposal]) -> Check:
+        assert not self.is_publishing, "nothing is applied between the parts of a large event"
+        position = self.adjudicator.position
+        verdicts = yield
+        assert len(verdicts) == len(proposals), "every proposal gets exactly one verdict"
+        if self.adjudicator.position != position:
+            end = self.adjudicator.position, self.adjudicator.commit_ts
+            assert self.frontier == end, "the subscribers have each event before its verdict is returned"
+
+    @checked_by(_check_apply)
     def apply(self, index: int, timestamp: int, proposals: list[Proposal]) -> list[Verdict]:
         """Adjudicate a batch of proposals, publish the resulting events, and return one verdict per proposal."""
         adjudicator = self.adjudicator
@@ -85,6 +96,8 @@ class StateMachine:
             # A fragmented proposal must be alone in its batch. One that arrives here gets no fragments and is rejected.
             verdict = judge(proposal, timestamp)
             verdicts.append(verdict)
+
+            # A duplicate is COMMITTED too, so only the position shows whether there is a new event.
             if adjudicator.position != before:
                 bulk = len(proposal.writes) + len(proposal.locks) > bulk_keys_max  # Hot path: `is_bulk`, inlined
                 events.append(
@@ -95,18 +108,22 @@ class StateMachine:
                         proposal.provenance,
                         proposal.catalog_changes,
                         proposal.locks,
-                        0,
-                        False,
+                        0,  # part
+                        False,  # more
                         adjudicator.bulk_relations(proposal, None) if bulk else [],
                         bulk,
                         proposal.writes,
                     )
                 )
+
+        # The storage views get the events before any client gets its verdict, so that a client sees its own commit.
         if events:
             self._events.append_later(index, events)
             self._publish(events)
             if self.relay is not None:
                 self.relay.published(events)
+
+        # Log time may have advanced. Expiring by that time, and not by a timer, gives the same result on every member.
         if len(self.staging):
             self.expire()
         return verdicts
@@ -126,6 +143,13 @@ class StateMachine:
         """Drop the fragments of transactions that have sent no fragment for the length of the conflict window."""
         self.staging.expire(self.adjudicator.commit_ts - self.adjudicator.window_us)
 
+    def _check_conclude(self, index: int, timestamp: int, proposal: Proposal) -> Check:
+        assert not self.is_publishing, "nothing is applied between the parts of a large event"
+        _, parts = yield
+        is_staged = self.staging.get(proposal.txid) is not None
+        assert is_staged == (parts is not None), "fragments are kept exactly as long as their event needs them"
+
+    @checked_by(_check_conclude)
     def conclude(self, index: int, timestamp: int, proposal: Proposal) -> tuple[Verdict, Iterator[bool] | None]:
         """Adjudicate a large transaction and return (verdict, iterator that publishes its event).
 
@@ -136,29 +160,39 @@ class StateMachine:
         staged = self.staging.get(proposal.txid)
         before = self.adjudicator.position
         verdict = self.adjudicator.judge(proposal, timestamp, staged)
+
+        # A rejected proposal and a duplicate have no new event.
         if self.adjudicator.position == before or staged is None:
             self.staging.drop(proposal.txid)
             return verdict, None
+
         self.staging.note_commit(proposal.txid, proposal.fragments)
         self.is_publishing = True
         return verdict, self._parts(index, proposal, staged, verdict)
 
     def _parts(self, index: int, proposal: Proposal, staged: StagedTransaction, verdict: Verdict) -> Iterator[bool]:
+        """Publish a large event in steps, in the cheapest way that its subscribers allow. See `conclude`."""
         parts = partial(self._parts_of, proposal, staged, verdict)
         ahead = self._ahead_of(proposal)
         if verdict.position <= self.held_position:
+            # The subscribers already have the rows, so only the event log needs them.
             self._events.append_parts_later(index, verdict.position, parts)
             self.is_publishing = False
             self._publish([self._end_of(proposal, staged, verdict)])
         elif ahead is not None:
+            # The storage view gets the rows from the early-apply queue. Showing the event before it has all of them
+            # would expose a part of the transaction.
             while not ahead.is_staged(proposal.txid, proposal.fragments):
                 yield False
+
+            # Any other subscriber needs every part. Without one, nothing is decoded.
             others = [each for each in self._subscribers if each is not self._early]
             for event, packed in parts() if others else ():
                 event.writes = decode_writes(packed)
                 for subscriber in others:
                     subscriber([event])
                 yield True
+
             # The event log is written later, as for small events.
             self._events.append_parts_later(index, verdict.position, parts)
             last = self._whole_end_of(proposal, staged, verdict)
@@ -166,6 +200,7 @@ class StateMachine:
             ahead.publish(last)
             self.frontier = Frontier(last.position, last.commit_ts)
         else:
+            # The storage view has no rows yet. Each part is read once, for both the event log and the subscribers.
             for event, packed in parts():
                 self._events.append_part(index, event, packed)
                 event.writes = decode_writes(packed)
@@ -173,10 +208,13 @@ class StateMachine:
                 self._publish([event])
                 if event.more:
                     yield True
+
         if self.relay is not None:
             is_summarized = len(staged.summaries) == staged.fragments_count
             summarized = self._parts_of(proposal, staged, verdict, staged.summaries) if is_summarized else None
             self.relay.concluded(staged, self._whole_end_of(proposal, staged, verdict), summarized)
+
+        # Only now may compaction remove the fragments, once the event log has written its queue.
         self.staging.drop(proposal.txid)
 
     def _parts_of(
@@ -191,36 +229,41 @@ class StateMachine:
         adjudicator = self.adjudicator
         bulk = adjudicator.is_bulk(proposal, staged)
         relations = adjudicator.bulk_relations(proposal, staged) if bulk else []
+
+        # Each fragment becomes one part, and the proposal the last. What concerns the whole event goes into the first.
+        # The locks of a bulk transaction are covered by its relations and hashes.
         for part, (packed, locks) in enumerate(contents):
+            is_first = part == 0
             event = Event(
                 verdict.position,
                 verdict.commit_ts,
                 proposal.txid,
                 proposal.provenance,
-                [] if part else proposal.catalog_changes,
-                [] if bulk else locks,
-                part,
-                True,
-                ([] if part else relations) + staged.hash_blocks.get(part, []),
-                bulk,
-                [],
+                catalog_changes=proposal.catalog_changes if is_first else [],
+                locks=[] if bulk else locks,
+                part=part,
+                more=True,
+                relations=(relations if is_first else []) + staged.hash_blocks.get(part, []),
+                bulk=bulk,
+                writes=[],
             )
             yield event, packed
         yield self._end_of(proposal, staged, verdict), encode_writes(proposal.writes)
 
     def _end_of(self, proposal: Proposal, staged: StagedTransaction, verdict: Verdict) -> Event:
+        """Return the last part of a large event, which has the writes and locks of the proposal itself."""
         return Event(
             verdict.position,
             verdict.commit_ts,
             proposal.txid,
             proposal.provenance,
-            [],
-            proposal.locks,
-            staged.fragments_count,
-            False,
-            [],
-            self.adjudicator.is_bulk(proposal, staged),
-            proposal.writes,
+            catalog_changes=[],
+            locks=proposal.locks,
+            part=staged.fragments_count,
+            more=False,
+            relations=[],
+            bulk=self.adjudicator.is_bulk(proposal, staged),
+            writes=proposal.writes,
         )
 
     def _whole_end_of(self, proposal: Proposal, staged: StagedTransaction, verdict: Verdict) -> Event:
@@ -248,6 +291,8 @@ class StateMachine:
         Switches to `adjudicator` and discards the fragments held for undecided large transactions.
         """
         self.adjudicator = adjudicator
+
+        # A feed ends before the first fragment of any undecided transaction, so these are applied again.
         ahead = self.staging.ahead
         if ahead is not None:
             ahead.clear()
@@ -266,15 +311,24 @@ class StateMachine:
         """
         if self.is_publishing:
             raise BorealError("a large event is being published; subscribe before or after it")
+
+        # Nothing is published during this call, so the replay and the later events join without a gap.
         if after is not None:
             for event in self._events.replay(after + 1):
                 subscriber([event])
         self._subscribers.append(subscriber)
-        self.held_position = 0
+        self.held_position = 0  # the new subscriber needs every row from here on
         if ahead is not None:
             self.staging.ahead, self._early = ahead, subscriber
 
+    def _check_publish(self, events: list[Event]) -> Check:
+        assert events[0].position == self.frontier.position + 1, "subscribers get every event exactly once"
+        assert events[0].commit_ts > self.frontier.commit_ts, "commit timestamps increase"
+        yield
+
+    @checked_by(_check_publish)
     def _publish(self, events: list[Event]) -> None:
+        """Give events to all subscribers, and advance the frontier unless the last is incomplete. Hot path."""
         for subscriber in self._subscribers:
             subscriber(events)
         last = events[-1]
