@@ -98,15 +98,18 @@ class Channel:
         self._loop = asyncio.get_running_loop()
         self._queued: list[msgspec.Raw] = []
         self._queued_bytes = 0
+        # Per request number, (decoder of the reply, callback).
         self._open: dict[int, tuple[Callable[[msgspec.Raw], Any], Callable[[Any], None]]] = {}
         self._number = 0
-        self._silent_seconds = self._unanswered_count = 0
+        self._silent_seconds = self._unanswered_count = 0  # both count since the last frame arrived
         self._timer = self._loop.call_later(1, self._beat)
 
     def send(self, kind: Kind[Body, Any], body: Body | msgspec.Raw, number: int = 0) -> None:
         """Send a message that needs no reply. Do nothing if the channel is closed."""
+        # The first message of an event loop iteration schedules the frame that all of them share.
         if not self._queued:
             self._loop.call_soon(self.flush)
+
         message = encode((kind.name, number, body))
         self._queued.append(msgspec.Raw(message))
         self._queued_bytes += len(message)
@@ -122,6 +125,7 @@ class Channel:
         number = self._number = self._number + 1
         self._open[number] = kind.decode_reply, done
         self.send(kind, body, number)
+        # The open requests may already have been answered, so this one needs a call of its own.
         if self.is_closed:
             self._loop.call_soon(self._answer_open)
         return number
@@ -137,7 +141,7 @@ class Channel:
         try:
             reply = await replied
         finally:
-            self.forget(number)
+            self.forget(number)  # the caller may have been canceled
         if reply is None:
             raise ConnectionError(f"{self.name} did not answer the request {kind.name!r}")
         return reply
@@ -181,16 +185,18 @@ class Channel:
             self.close()
 
     def _write(self, frame: bytes) -> None:
+        """Send a frame, or close the channel if that is impossible. Dropping the frame would break the guarantee."""
         if self.is_closed or self._writer.is_closing():
             self.close()
         elif self._writer.transport.get_write_buffer_size() > UNSENT_BYTES_MAX:
             logger.warning("closed the connection to %s, which does not read its messages", self.name)
-            self._writer.transport.abort()
+            self._writer.transport.abort()  # `close` alone would wait for the buffer to drain
             self.close()
         else:
             write_frame(self._writer, frame)
 
     def _beat(self) -> None:
+        """Run once a second: close the channel if the other end is silent, or else send an empty frame."""
         # Counting calls instead of time keeps a pause of this process from being taken for silence of the other.
         self._silent_seconds += 1
         if self._silent_seconds > SILENT_SECONDS and not self.may_be_silent:
@@ -202,8 +208,11 @@ class Channel:
             self._write(encode(()))
 
     def _answer_open(self) -> None:
+        """Answer all open requests with None. A callback may add or forget requests meanwhile."""
         while self._open:
-            self._open.pop(next(iter(self._open)))[1](None)
+            oldest = next(iter(self._open))
+            _, done = self._open.pop(oldest)
+            done(None)
 
     def _report_closed(self) -> None:
         self._answer_open()
@@ -211,20 +220,23 @@ class Channel:
             callback(self)
 
     def _reply(self, number: int, body: object) -> None:
-        if number:
+        if number:  # 0 marks a message that expects no reply
             self.send(_REPLY, body, number)
 
     def _take(self, frame: bytes) -> None:
+        """Handle the messages of one frame. Hot path."""
         self._silent_seconds = self._unanswered_count = 0
         for kind, number, body in decode_frame(frame):
-            if self.is_closed:
+            if self.is_closed:  # an earlier message's handler has closed it
                 return
             if not kind:
+                # A reply. `request` is (decoder, callback), or None if the caller has stopped waiting.
                 if (request := self._open.get(number)) is not None:
                     reply = request[0](body)  # if this raises, the request is still open and is answered with None
                     del self._open[number]
                     request[1](reply)
             elif (found := self._handlers.get(kind)) is None or (decoded := found[0](body)) is None:
+                # `found` is (decoder, handler). The sender may be newer, and gets None for an unknown kind.
                 self._reply(number, None)
             else:
                 found[1](self, decoded, partial(self._reply, number))
@@ -233,7 +245,7 @@ class Channel:
         """Handle arriving messages until the connection ends, and then close the channel."""
         try:
             if isinstance(reader, PeerReader):
-                await reader.frames(self._take, self.flush)
+                await reader.frames(self._take, self.flush)  # this ends only by raising
             while True:
                 self._take(await read_frame(reader))
         except (asyncio.IncompleteReadError, OSError) as error:
@@ -297,10 +309,17 @@ class Endpoint:
         try:
             async with asyncio.timeout(SILENT_SECONDS):
                 welcome = msgspec.msgpack.decode(await read_frame(reader), type=Welcome)
-            refusal = welcome.refusal or (welcome.name != peer.name and f"this address belongs to {welcome.name}")
-            if refusal := refusal or (self.client_tls is not None and certificate_refusal(peer.name, writer)):
+
+            # TLS has shown only that the certificate is from this cluster, not that it is from the wanted node.
+            refusal = welcome.refusal
+            if not refusal and welcome.name != peer.name:
+                refusal = f"this address belongs to {welcome.name}"
+            if not refusal and self.client_tls is not None:
+                refusal = certificate_refusal(peer.name, writer)
+            if refusal:
                 raise ConnectionRefusedError(f"{peer.name} at {peer.host}:{peer.port}: {refusal}")
         except BaseException as error:
+            # The connection is closed after a cancellation too. To the caller, every failure is an OSError.
             writer.close()
             if isinstance(error, asyncio.IncompleteReadError | ValueError | msgspec.MsgspecError):
                 raise ConnectionResetError(f"{peer.name} at {peer.host}:{peer.port} closed the connection") from error
@@ -312,7 +331,10 @@ class Endpoint:
         if writer.is_closing():
             return
         write_frame(writer, encode(Welcome(self.name, self.region)))
-        await asyncio.wait([self.channels[self._open(hello.name, hello.region, reader, writer)]])
+
+        # The caller closes the connection when this returns. `wait` does not raise if `close` cancels the task.
+        channel = self._open(hello.name, hello.region, reader, writer)
+        await asyncio.wait([self.channels[channel]])
 
     async def listen(self, host: str, port: int) -> Listening:
         """Accept channels on a port of their own. Raises OSError if it is in use."""
@@ -330,6 +352,7 @@ class Endpoint:
         await asyncio.gather(*self.channels.values(), return_exceptions=True)
 
     def _open(self, name: str, region: str, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> Channel:
+        """Create a channel on an established connection, with the task that reads its messages."""
         channel = Channel(self, name, region, writer)
         task = self.channels[channel] = asyncio.get_running_loop().create_task(channel.run(reader))
         task.add_done_callback(lambda _: self.channels.pop(channel))
@@ -346,7 +369,7 @@ class Endpoint:
                     self._refusals.append(refusal)
                 write_frame(writer, encode(Welcome(self.name, self.region, refusal)))
             else:
-                reader.introduced()
+                reader.introduced()  # the connection no longer counts as unauthenticated
                 await self.accept(hello, reader, writer)
         except (asyncio.IncompleteReadError, OSError, ValueError, RecursionError, msgspec.MsgspecError) as error:
             logger.debug("closed a connection that sent no valid hello: %r", error)

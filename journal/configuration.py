@@ -140,6 +140,17 @@ def changed(
         added: Term and index to record for a member that is being added.
         directory: Data directory identity to record for a member that is being promoted.
     """
+    result = _after_change(configuration, change, member, leader, added, directory)
+    if isinstance(result, Configuration):
+        differing_voters = set(result.voters) ^ set(configuration.voters)
+        assert len(differing_voters) <= 1, "the majorities before and after a change overlap"
+    return result
+
+
+def _after_change(
+    configuration: Configuration, change: Change, member: Member, leader: str, added: Added, directory: int
+) -> Configuration | str:
+    # A new member has an empty log. With a vote, it would count toward the majority before it can acknowledge anything.
     known = configuration.member(member.name)
     if change is Change.ADD:
         if known is not None:
@@ -147,12 +158,15 @@ def changed(
         if len(configuration.members) >= MEMBERS_MAX:
             return f"the cluster already has the maximum of {MEMBERS_MAX} members"
         return configuration.with_member(msgspec.structs.replace(member, voter=False, added=added))
+
     if known is None:
         return f"{member.name} is not a member"
     if change is Change.PROMOTE:
         if known.voter:
             return f"{member.name} is already a voter"
         return configuration.with_member(msgspec.structs.replace(known, voter=True, directory=directory))
+
+    # Only DEMOTE and REMOVE remain. A leader without a vote would step down before it has committed the change.
     if member.name == leader:
         return f"{member.name} is the leader; transfer the leadership first"
     if change is Change.DEMOTE:

@@ -49,8 +49,9 @@ def read_file(disk: Disk, path: str) -> bytes:
 
 def write_file(disk: Disk, path: str, content: bytes) -> None:
     """Create or replace a file atomically and durably. Raises OSError."""
+    # The content is durable before it gets the name, or a crash could leave an empty file under that name.
     with closing(disk.open(f"{path}.tmp", create=True)) as file:
-        file.truncate(0)
+        file.truncate(0)  # an interrupted attempt may have left a longer file
         file.write(content, 0)
         file.fsync()
     disk.rename(f"{path}.tmp", path)

@@ -22,13 +22,16 @@ def replace_file(path: Path, content: bytes, mode: int = 0o600) -> None:
 
     A file that root writes gets the owner of its directory, so that a node that runs as that user can still read it.
     """
+    # The temporary file is in the same directory, because a rename cannot cross file systems.
     descriptor, temporary = tempfile.mkstemp(prefix=f".{path.name}.", dir=path.parent)
     try:
         with os.fdopen(descriptor, "wb") as file:
+            # The permissions are set before the content is written, which may be a private key.
             os.fchmod(descriptor, mode)
             if os.geteuid() == 0:
                 owner = path.parent.stat()
                 os.fchown(descriptor, owner.st_uid, owner.st_gid)
+
             file.write(content)
             file.flush()
             system.fsync(descriptor)
@@ -36,6 +39,8 @@ def replace_file(path: Path, content: bytes, mode: int = 0o600) -> None:
     except BaseException:
         os.unlink(temporary)
         raise
+
+    # The rename is durable only now.
     fsync_directory(path.parent)
 
 
@@ -49,6 +54,8 @@ def retried_if_replaced(load: Callable[Paths, Loaded]) -> Callable[Paths, Loaded
     @functools.wraps(load)
     def retrying(*paths: Paths.args, **options: Paths.kwargs) -> Loaded:
         for _ in range(LOAD_ATTEMPTS_MAX - 1):
+            # An attempt during which a file changed may have mixed two versions, so neither its result nor its error
+            # counts.
             before = _versions(paths)
             try:
                 loaded = load(*paths, **options)
@@ -64,6 +71,7 @@ def retried_if_replaced(load: Callable[Paths, Loaded]) -> Callable[Paths, Loaded
 
 
 def _versions(paths: tuple[object, ...]) -> list[tuple[int, int]]:
+    """Return (inode, modification time) of the files that exist among the arguments. Replacing one changes that."""
     found = [os.stat(each) for each in paths if isinstance(each, str | Path) and os.path.exists(each)]
     return [(each.st_ino, each.st_mtime_ns) for each in found]
 

@@ -48,12 +48,12 @@ class PeerReader(asyncio.StreamReader):
     """
 
     introduced: Callable[[], None] = staticmethod(lambda: None)
-    _take: Callable[[bytes], None] | None = None
+    _take: Callable[[bytes], None] | None = None  # None until `frames` is called; until then this is an ordinary reader
     _taken: Callable[[], None]
     _ended: asyncio.Future[None]
-    _chunks: list[bytes]
-    _size = 0
-    _needed = 4
+    _chunks: list[bytes]  # the received pieces of an incomplete frame
+    _size = 0  # their total size
+    _needed = 4  # the size at which they hold the frame, or at least its length
 
     async def frames(self, take: Callable[[bytes], None], taken: Callable[[], None] = lambda: None) -> None:
         """Call `take` with every frame until the connection ends. This method exits only by raising.
@@ -68,6 +68,8 @@ class PeerReader(asyncio.StreamReader):
         data = await self.read(_EVERYTHING)  # buffered or next data; no await until the callback is set
         if not data:
             raise asyncio.IncompleteReadError(data, None)
+
+        # From here on, data bypasses the reader's buffer. What has just been read goes the same way first.
         self._ended = asyncio.get_running_loop().create_future()
         self._chunks = []
         self._taken = taken
@@ -75,10 +77,11 @@ class PeerReader(asyncio.StreamReader):
         self.feed_data(data)
         if self.at_eof():
             self._end(asyncio.IncompleteReadError(b"", None))  # EOF arrived earlier and is not signaled again
+
         try:
             await self._ended
         finally:
-            self._take = _ignore
+            self._take = _ignore  # after a cancellation, data may still arrive
 
     def feed_data(self, data: Iterable[SupportsIndex]) -> None:
         """Process bytes received from the connection."""
@@ -89,6 +92,8 @@ class PeerReader(asyncio.StreamReader):
             self._feed(bytes(data), take)
 
     def _feed(self, data: bytes, take: Callable[[bytes], None]) -> None:
+        """Pass the complete frames in the received bytes to `take`, and keep the rest. Hot path."""
+        # The pieces of a large frame are joined only once, when it is complete.
         chunks = self._chunks
         if chunks:
             chunks.append(data)
@@ -97,6 +102,8 @@ class PeerReader(asyncio.StreamReader):
                 return
             data = b"".join(chunks)
             chunks.clear()
+
+        # `needed` is the size of the frame at `start`, including its length, or 4 while that is unknown.
         start, end, needed = 0, len(data), 4
         try:
             while end - start >= 4:
@@ -109,12 +116,14 @@ class PeerReader(asyncio.StreamReader):
                 start += needed
                 needed = 4
         except Exception as error:
+            # This runs in the connection's callback, so the error is raised in the task that awaits `frames`.
             self._end(error)
             return
+
         if start < end:
             chunks.append(data[start:])
             self._size, self._needed = end - start, needed
-        if start:
+        if start:  # at least one frame was complete
             self._taken()
 
     def feed_eof(self) -> None:
@@ -128,6 +137,7 @@ class PeerReader(asyncio.StreamReader):
         self._end(exc)
 
     def _end(self, error: Exception) -> None:
+        """Make `frames` raise `error`, if it is running and has no error yet."""
         if self._take is not None and not self._ended.done():
             self._take = _ignore
             self._ended.set_exception(error)

@@ -46,16 +46,24 @@ class BackgroundPacer:
         Args:
             is_first: Put the step at the front of the queue.
         """
+        # Otherwise a call of `_run_next` is already due, and only one may be.
         if not self._waiting and not self._is_working:
             self._loop.call_soon(self._run_next)
-        (self._waiting.appendleft if is_first else self._waiting.append)(step)
+        if is_first:
+            self._waiting.appendleft(step)
+        else:
+            self._waiting.append(step)
 
     def _run_next(self) -> None:
+        """Run the first step, or pause before it if other work is using the event loop."""
+        # An idle loop comes back here immediately, so a longer gap shows other work. One pause per step is enough: the
+        # gap after a pause says nothing.
         began = self._monotonic()
         if not self._has_paused and began - self._step_ended > IDLE_SECONDS:
             self._has_paused = True
             self._loop.call_later(min(OTHERS_SHARE * self._step_seconds, PAUSE_SECONDS_MAX), self._run_next)
             return
+
         self._has_paused = False
         step = self._waiting.popleft()
         self._is_working = True  # keeps steps queued by this step from starting a second callback chain

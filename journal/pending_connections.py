@@ -32,6 +32,8 @@ class PendingConnection(Protocol):
 
 @dataclass(eq=False)
 class _Wait:
+    """Stands for a connection in `counting`. Each one is distinct, even with the same callback."""
+
     abort: Callable[[], None]
 
 
@@ -64,16 +66,18 @@ class PendingConnections:
         """
         if len(self._network_of) >= self.count_max:
             self.displace()
+
         network = network_of(address)
         self._network_of[connection] = network
         self._last_active.setdefault(network, {})[connection] = self._loop.time()
-        if self._timer is None:
+        if self._timer is None:  # the timer runs only while there are pending connections
             self._timer = self._loop.call_later(_CHECK_INTERVAL_SECONDS, self._expire_idle)
 
     def advance(self, connection: PendingConnection) -> None:
         """Reset a connection's idle time after it has sent a complete message. Ignored if it is not registered."""
         network = self._network_of.get(connection)
         if network is not None:
+            # Inserting it again moves it to the end of the order.
             last_active = self._last_active[network]
             del last_active[connection]
             last_active[connection] = self._loop.time()
@@ -90,7 +94,8 @@ class PendingConnections:
     @contextlib.contextmanager
     def counting(self, address: str, abort: Callable[[], None]) -> Iterator[None]:
         """Give a wait on behalf of a client a slot during the block. An eviction calls `abort`."""
-        self.enter(wait := _Wait(abort), address)
+        wait = _Wait(abort)
+        self.enter(wait, address)
         try:
             yield
         finally:
@@ -118,11 +123,15 @@ class PendingConnections:
         """Abort the connections that have been idle for too long."""
         now = self._loop.time()
         for last_active in list(self._last_active.values()):
+            # An address's connections beyond its share get only the grace period. The longest idle come first, so the
+            # first one that may stay ends the search.
             surplus = len(last_active) - self.address_count_max
             for place, (connection, since) in enumerate(list(last_active.items())):
-                if now - since < (GRACE_SECONDS if place < surplus else self.seconds_max):
+                idle_seconds_max = GRACE_SECONDS if place < surplus else self.seconds_max
+                if now - since < idle_seconds_max:
                     break
                 self._end(connection)
+
         self._timer = self._loop.call_later(_CHECK_INTERVAL_SECONDS, self._expire_idle) if self._network_of else None
 
 
@@ -130,5 +139,8 @@ def network_of(address: str | None) -> str:
     """Return the key by which connections are grouped: the IPv4 address, IPv6 /64, or "" for a Unix socket."""
     if address is None or ":" not in address:
         return address or ""
+
+    # A dual-stack socket reports an IPv4 client as an IPv6 address, and all of those share one /64. A link-local
+    # address ends with % and its interface.
     numeric = ipaddress.IPv6Address(address.partition("%")[0])
     return str(numeric.ipv4_mapped or ipaddress.IPv6Network((int(numeric) >> 64 << 64, 64)))

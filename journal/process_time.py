@@ -27,6 +27,8 @@ def adopt(clock: TrustedClock) -> Iterator[None]:
 
 def trusted_time() -> float:
     """Return the time with which to date a record or check a validity period, in seconds since the Unix epoch."""
+    # The slice is the newest clock, or nothing. Unlike a test and an index, it is safe if another thread ends its
+    # block.
     for clock in _adopted[-1:]:
         if clock.is_set:
             return clock.trusted_us() / 1e6

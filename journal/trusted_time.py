@@ -28,6 +28,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Sequence
+from itertools import pairwise
 from typing import NamedTuple
 
 import msgspec
@@ -118,6 +119,7 @@ class _Saved(msgspec.Struct, array_like=True, frozen=True):
 
 def read_offset(clock: WallClock) -> tuple[float, float]:
     """Return (wall clock minus monotonic clock in µs, monotonic seconds), read nearly simultaneously."""
+    # Try again if the process was interrupted between the readings, which would distort the difference.
     for _ in range(_READINGS_MAX):
         before = clock.monotonic()
         wall_us = clock.wall_us()
@@ -129,7 +131,9 @@ def read_offset(clock: WallClock) -> tuple[float, float]:
 
 def timed_reading(wall_us: int, trusted_us: int, asked_at: float, answered_at: float) -> Reading:
     """Return the reading from a reply with these times (µs; 0 for no trusted time), given local monotonic seconds."""
-    middle_us, error_us = round((asked_at + answered_at) / 2 * 1e6), round((answered_at - asked_at) / 2 * 1e6)
+    # The peer read its clocks at some time during the round trip, so the middle is off by at most half of it.
+    middle_us = round((asked_at + answered_at) / 2 * 1e6)
+    error_us = round((answered_at - asked_at) / 2 * 1e6)
     return Reading(wall_us - middle_us, error_us, trusted_us - middle_us if trusted_us else None)
 
 
@@ -154,15 +158,15 @@ class TrustedClock:
         self._host = host
         self._monotonic = host.monotonic
         self._offset_us = self._read_host().offset_us
-        self._error_us = 0
+        self._error_us = 0  # of the measurement from which the offset was taken
         self._seen_us = 0
         """The latest time that had certainly passed when this process started, or 0 if none is known."""
-        self._lag_us = self._lag_until_us = 0
+        self._lag_us = self._lag_until_us = 0  # how far expiry is behind, and until which monotonic time
         self._step: _Step | None = None
         self._jump = _Jump()
-        self._file: tuple[Disk, str, str] | None = None
+        self._file: tuple[Disk, str, str] | None = None  # (disk, path, boot id)
         self._saved: _Saved | None = None
-        self._save_at_us = 0
+        self._save_at_us = 0  # after a failure, the monotonic time of the next attempt
         self.is_set = self.is_confirmed = self.is_leader = False
         self.doubts: list[Period] = []
         self.commit_before: Callable[[int], int] = lambda time_us: time_us
@@ -181,8 +185,12 @@ class TrustedClock:
         """Return the time (µs since the Unix epoch) by which something is deleted for its age, or 0 if unknown."""
         if not (self.is_set or self._seen_us):
             return 0
+
+        # Deleting too late is harmless and deleting too early is not, so the earliest plausible time counts: that
+        # before a jump forward, that after a pending step backward, or that of the host while none is confirmed.
         offset_us = self._offset_us - self._lag_us
-        if (step := self._step) is not None:
+        step = self._step  # read once, because another thread may reset it
+        if step is not None:
             offset_us = min(offset_us, step.offset_us)
         expiry_us = self._monotonic_us() + offset_us
         return expiry_us if self.is_confirmed else min(expiry_us, self._host.wall_us())
@@ -198,9 +206,12 @@ class TrustedClock:
         """Return `doubts`, and the periods that will join them if the present step lasts."""
         periods, step = list(self.doubts), self._step
         if not self.is_confirmed:
+            # Nothing since the start is certain. If the majority's time is even before what the node has seen, the
+            # journal's own timestamps may be wrong too.
             is_behind_journal = step is not None
             periods.append((0 if is_behind_journal else self._seen_us, FOREVER_US))
         elif step is not None:
+            # The times since the step began, by the trusted time and by the stepped clocks.
             periods.append((step.since_us + self._offset_us, FOREVER_US))
             periods.append((step.since_us + step.offset_us, self._monotonic_us() + step.offset_us))
         return periods
@@ -208,7 +219,8 @@ class TrustedClock:
     def report(self, commit_ts: int = 0) -> ClockReport:
         """Return the state for operators, given the journal's newest commit timestamp (µs)."""
         step_us = left_us = 0
-        if (step := self._step) is not None:
+        step = self._step
+        if step is not None:
             step_us = step.offset_us - self._offset_us
             left_us = max(step.since_us + wait_us(step_us) - self._monotonic_us(), 0)
         is_guess = self.is_set and not self.is_confirmed and step is None
@@ -216,6 +228,7 @@ class TrustedClock:
 
     def journal_ahead_us(self, commit_ts: int) -> int:
         """Return how far a commit timestamp is in the future, or 0 unless that is certain."""
+        # A leader's time and this node's may each be off by the tolerance.
         ahead_us = commit_ts - self.trusted_us()
         is_certain = self.is_confirmed and self._step is None and ahead_us > 2 * (TOLERANCE_US + self._error_us)
         return ahead_us if is_certain else 0
@@ -241,12 +254,16 @@ class TrustedClock:
             saved = self._saved = _load(disk, directory)
         if saved is not None:
             self.doubts, self._jump = list(saved.doubts), saved.jump
+
+        # Within one boot, the monotonic clock has kept running, so the saved offset still gives the right time.
         if saved is not None and saved.boot_id == boot_id and saved.monotonic_us <= now_us:
             self._offset_us, self._step = saved.offset_us, saved.step
             self._lag_us, self._lag_until_us = saved.lag_us, saved.lag_until_us
             self.is_set = self.is_confirmed = True
             return
 
+        # After a reboot, the time is only known to be later than the last commit and the last save. It starts from
+        # there, and stays unset until `judge` or `guess` finds a better one.
         saved_us = 0 if saved is None else saved.monotonic_us + saved.offset_us
         self._seen_us = max(commit_ts, saved_us)
         if self._seen_us:
@@ -262,6 +279,8 @@ class TrustedClock:
 
     def guess(self, readings: Sequence[Reading]) -> None:
         """Set the time without a majority, for a leader that cannot wait longer. `readings` are the other voters'."""
+        # The median resists a minority of wrong clocks. A clock that is before what this node has seen is certainly
+        # wrong.
         offsets = sorted(each.offset_us for each in [self._read_host(), *readings])
         if self._seen_us:
             offsets = [each for each in offsets if each >= self._offset_us] or [self._offset_us]
@@ -278,6 +297,7 @@ class TrustedClock:
             readings: The recent readings of the other voters.
             voters_count: The number of voters, including those without a reading.
         """
+        # Take the first clock with which a majority agrees: this host's, or else the one that is measured best.
         own = self._read_host()
         votes = [own, *readings] if is_voter else readings
         candidates = [own, *sorted(readings, key=lambda each: each.error_us)]
@@ -292,7 +312,10 @@ class TrustedClock:
         if agreed is not None:
             self._follow(agreed, is_settled=_supporters_count(agreed, settled) > 0)
         elif own.agrees_with(self._offset_us) or not (self.is_set or self._seen_us):
+            # Without a majority, follow the host's clock as long as it only drifts, or if nothing else is known.
             self._offset_us = own.offset_us
+
+        # Expiry catches up once a jump has lasted. Only a confirmed time is saved, because a restart trusts it.
         if self.is_confirmed:
             if self._lag_us and self._step is None and self._monotonic_us() >= self._lag_until_us:
                 self._lag_us = 0
@@ -302,12 +325,16 @@ class TrustedClock:
         """Follow the majority's time, or begin or continue to wait for it."""
         now_us, step_us = self._monotonic_us(), agreed.offset_us - self._offset_us
         is_near = agreed.agrees_with(self._offset_us, self._error_us)
+
+        # The first time after a reboot needs no wait, unless it is before what the node has seen. While the node is
+        # already waiting for such a time, one that is later than its own ends the wait.
         is_plausible = now_us + agreed.offset_us >= self._seen_us if self._step is None else step_us > 0
         is_first = is_plausible and not self.is_confirmed
+        # Neither does a return from a jump forward that expiry has not followed yet.
         takes_back_jump = -self._lag_us - TOLERANCE_US <= step_us < 0
 
         if is_near and self.is_confirmed:
-            self._offset_us, self._error_us = agreed.offset_us, agreed.error_us
+            self._offset_us, self._error_us = agreed.offset_us, agreed.error_us  # ordinary drift
         elif is_near or is_first or takes_back_jump or is_settled:
             # The time of a follower that merely joins its peers has not been in any commit timestamp.
             was_wrong = not is_near or self._step is not None
@@ -315,6 +342,7 @@ class TrustedClock:
                 self._doubt(agreed)
             self._move(agreed)
         elif self._step is None or not agreed.agrees_with(self._step.offset_us, agreed.error_us):
+            # A new step, or one to yet another time. The wait begins.
             logger.warning(
                 "the time of day has stepped by %+.1f s; that is ignored unless it lasts for %.0f s",
                 step_us / 1e6,
@@ -323,11 +351,12 @@ class TrustedClock:
             self._step, self.is_set = _Step(agreed.offset_us, now_us), True
             return
         elif now_us - self._step.since_us < wait_us(step_us):
-            return
+            return  # the step has not lasted long enough
         else:
             logger.warning("the step of the time of day by %+.1f s has lasted, and is accepted", step_us / 1e6)
             self._doubt(agreed)
             self._move(agreed)
+
         self._step = None
         self.is_set = self.is_confirmed = True
 
@@ -336,6 +365,9 @@ class TrustedClock:
         now_us = self._monotonic_us()
         earlier_us, later_us = sorted((self._offset_us, agreed.offset_us))
         first_us = (now_us if self._step is None else self._step.since_us) + earlier_us - TOLERANCE_US
+
+        # The period begins earlier if timestamps before the step are in doubt too: those since a start with a guessed
+        # time, or since the previous jump.
         if not self.is_confirmed:
             first_us = min(first_us, self._seen_us)
         step_us, previous = agreed.offset_us - self._offset_us, self._jump
@@ -349,6 +381,7 @@ class TrustedClock:
     def _move(self, target: Reading) -> None:
         """Jump to a time, and keep expiry from moving forward with it."""
         if self.is_set or self._seen_us:
+            # The lag grows by a jump forward, so that the expiry time stays where it is. A jump backward uses it up.
             step_us = target.offset_us - self._offset_us
             self._jump = _Jump(step_us, self._monotonic_us() + min(self._offset_us, target.offset_us))
             self._lag_us = max(self._lag_us + step_us, 0)
@@ -357,16 +390,24 @@ class TrustedClock:
 
     def _save(self) -> None:
         """Write the state if it has changed. A failure is logged, and the write is repeated later."""
-        if self._file is None or (now_us := self._monotonic_us()) < self._save_at_us:
+        if self._file is None:
             return
-        (disk, path, boot_id), old = self._file, self._saved
+        now_us = self._monotonic_us()
+        if now_us < self._save_at_us:
+            return
+
+        disk, path, boot_id = self._file
+        old = self._saved
         new = _Saved(
             boot_id, now_us, self._offset_us, self._lag_us, self._lag_until_us, self._step, self.doubts[:], self._jump
         )
+
+        # The offset drifts a little on every call, which is not worth an fsync.
         if old is not None and abs(new.offset_us - old.offset_us) < TOLERANCE_US // 2:
             unchanged = msgspec.structs.replace(old, monotonic_us=now_us, offset_us=new.offset_us)
             if new == unchanged:
                 return
+
         try:
             write_file(disk, path, encode_checked(new))
             self._saved = new
@@ -376,6 +417,7 @@ class TrustedClock:
 
 
 def _supporters_count(candidate: Reading, votes: Sequence[Reading]) -> int:
+    """Return how many of the `votes` agree with a clock."""
     return sum([each.agrees_with(candidate.offset_us, candidate.error_us) for each in votes])
 
 
@@ -393,11 +435,15 @@ def merged(periods: Sequence[Period]) -> list[Period]:
     """Return at most `PERIODS_MAX` sorted, disjoint periods that cover these. The smallest gaps are filled first."""
     result: list[Period] = []
     for first_us, last_us in sorted(periods):
-        if result and first_us <= result[-1][1]:
-            result[-1] = result[-1][0], max(result[-1][1], last_us)
+        if result and first_us <= result[-1][1]:  # it overlaps the previous period, or adjoins it
+            previous_first_us, previous_last_us = result.pop()
+            result.append((previous_first_us, max(previous_last_us, last_us)))
         else:
             result.append((first_us, last_us))
+
+    # Doubting too much only refuses some lookups by time, whereas dropping a period would give wrong answers.
     while len(result) > PERIODS_MAX:
-        _, place = min((result[each + 1][0] - result[each][1], each) for each in range(len(result) - 1))
+        gaps_us = [next_first_us - last_us for (_, last_us), (next_first_us, _) in pairwise(result)]
+        place = gaps_us.index(min(gaps_us))
         result[place : place + 2] = [(result[place][0], result[place + 1][1])]
     return result

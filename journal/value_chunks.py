@@ -31,9 +31,11 @@ PIECE = int(WriteKind.PIECE)
 def split_write(write: Write, chunk_bytes: int) -> Iterator[Write]:
     """Split a write into chunks of about equal size, none larger than `chunk_bytes`."""
     key, value, kind = write
+
+    # Both divisions round up. Equal sizes avoid a tiny last chunk.
     count = -(-len(value) // chunk_bytes)
     size = -(-len(value) // count)
-    last = (count - 1) * size
+    last = (count - 1) * size  # where the last chunk begins
     for start in range(0, last, size):
         yield key, value[start : start + size], PIECE
     yield key, value[last:], kind
@@ -67,15 +69,18 @@ class ChunkAssembler:
         Raises:
             CorruptData: The part does not start with the next chunk of an incomplete value.
         """
+        # The first write continues the value with which the previous part ended.
         if self._pieces:
             key, value, kind = writes[0] if writes else (b"", b"", PIECE)
             if key != self._key:
                 raise CorruptData(f"the value of key {self._key.hex()} ends after {len(self._pieces)} pieces")
             self._pieces.append(value)
             if kind == PIECE:
-                return []
+                return []  # a PIECE is the last write of its part, so there is no other
             writes = [(key, b"".join(self._pieces), kind), *writes[1:]]
             self._pieces = []
+
+        # The last write may begin such a value. A write is (key, value, kind).
         if writes and writes[-1][2] == PIECE:
             self._key, value, _ = writes[-1]
             self._pieces = [value]

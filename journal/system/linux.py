@@ -150,8 +150,10 @@ def close_inherited_files(kept: int) -> None:
 
 def activity(pid: int) -> tuple[bool | None, float]:
     """Return whether a child process is asleep, and its CPU time in seconds."""
+    # The fields of proc(5) after the command's name, which may itself contain spaces and parentheses.
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
-    return fields[0] == "S", (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+    state, user_ticks, system_ticks = fields[0], int(fields[11]), int(fields[12])
+    return state == "S", (user_ticks + system_ticks) / os.sysconf("SC_CLK_TCK")
 
 
 def thread_clock() -> Callable[[], float]:
@@ -175,9 +177,10 @@ def limit_malloc_arenas() -> None:
 def resident_bytes() -> int:
     """Return the resident memory of this process, or its peak value if /proc is unavailable."""
     try:
+        # The second field is the resident pages.
         return int(Path("/proc/self/statm").read_text().split()[1]) * _PAGE_BYTES
     except OSError:
-        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024
+        return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024  # Linux reports KiB
 
 
 def own_memory_gauge() -> Callable[[], int]:
@@ -189,11 +192,15 @@ def own_memory_gauge() -> Callable[[], int]:
 def host_memory_bytes(root: Path = Path("/")) -> int:
     """Return the host's memory, or the limit of this process's control group if that is lower."""
     limits = [_PAGE_BYTES * os.sysconf("SC_PHYS_PAGES")]
+
+    # A line names the group for the memory controller (version 1), or for all controllers (version 2). The limit of
+    # each enclosing group applies too.
     for controller, path in re.findall(r"^\d+:(memory|):/(.*)$", _read(root / "proc/self/cgroup"), re.MULTILINE):
         name = "memory.limit_in_bytes" if controller else "memory.max"  # version 1 or 2
         for group in (Path(path), *Path(path).parents):
             text = _read(root / "sys/fs/cgroup" / controller / group / name).strip()
-            limits += [int(text)] if text.isdigit() else []
+            if text.isdigit():  # not "max", and not a missing file
+                limits.append(int(text))
     return min(limits)
 
 
@@ -203,8 +210,12 @@ def anonymous_bytes(pid: int) -> int:
 
 
 def _anonymous_bytes_in(statm: str) -> int:
+    """Return the anonymous memory according to the content of /proc/PID/statm, or 0 if that is empty."""
     fields = statm.split()
-    return (int(fields[1]) - int(fields[2])) * _PAGE_BYTES if fields else 0
+    if not fields:
+        return 0
+    resident_pages, file_pages = int(fields[1]), int(fields[2])
+    return (resident_pages - file_pages) * _PAGE_BYTES
 
 
 @cache
@@ -241,16 +252,20 @@ def become_user(user_id: int) -> None:
 
     This cancels `exit_with_parent`. The user's other processes cannot inspect this one until `allow_inspection`.
     """
+    # The capabilities below are those of one thread.
     if len(os.listdir("/proc/self/task")) > 1 and os.geteuid():
         raise OSError("other threads would keep their capabilities")
+
+    # The user ID changes last, because changing the groups needs the present privileges.
     os.setgroups([])
     os.setresgid(user_id, user_id, user_id)
     os.setresuid(user_id, user_id, user_id)
+
     # The kernel clears the capabilities only of a process that was root.
     header, zero = ctypes.create_string_buffer(struct.pack("Ii", _CAPABILITY_VERSION, 0)), ctypes.c_ulong(0)
     if (
         _prctl(_PR_SET_DUMPABLE, zero)
-        or _libc.capset(header, bytes(24))
+        or _libc.capset(header, bytes(24))  # three empty sets of 64 bits each
         or _prctl(_PR_SET_NO_NEW_PRIVS, ctypes.c_ulong(1), zero, zero, zero)
     ):
         raise OSError(ctypes.get_errno(), "could not give up the capabilities")
@@ -263,6 +278,7 @@ def allow_inspection() -> None:
 
 def limit_memory(bytes_max: int) -> None:
     """Let this process allocate at most `bytes_max` more than it has now."""
+    # The size of the address space, which RLIMIT_AS limits.
     pages = int(Path("/proc/self/statm").read_text().split()[0])
     limit = pages * _PAGE_BYTES + bytes_max
     _, hard = resource.getrlimit(resource.RLIMIT_AS)
@@ -357,9 +373,13 @@ class KernelSynchronizer:
         self._loop = loop
         self._call = _libc.syscall
         self._call.restype = ctypes.c_long
+
+        # Create the ring. The kernel fills `parameters` with its layout.
         parameters = ctypes.create_string_buffer(_PARAMETERS.size)
         self._ring = self._check(self._call(ctypes.c_long(_SETUP), ctypes.c_uint(1), parameters))
         self._signal = -1
+
+        # The kernel signals each completion on an eventfd, for which the event loop can wait like for a socket.
         try:
             self._map(_PARAMETERS.unpack(parameters.raw))
             self._signal = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
@@ -379,18 +399,24 @@ class KernelSynchronizer:
             if self._signal >= 0:
                 os.close(self._signal)
             raise
+
+        # The arguments of io_uring_enter never change: submit one entry, and wait for none.
         one, none = ctypes.c_uint(1), ctypes.c_uint(0)
         self._enter_arguments = (ctypes.c_long(_ENTER), ring, one, none, none, None, ctypes.c_size_t(0))
         self._done: _Done | None = None
         loop.add_reader(self._signal, self._ended)
 
     def _map(self, parameters: tuple[int, ...]) -> None:
+        """Map the rings into memory, given the fields of struct io_uring_params."""
         submission_entries, completion_entries, features = parameters[0], parameters[1], parameters[5]
         if not features & _FEATURE_SINGLE_MMAP:
             raise OSError("this kernel's io_uring is too old")
+
+        # Each ring is described by the offsets of its fields: head, tail, mask, entries and so on.
         submission, completion = parameters[10:18], parameters[19:27]
         _, self._tail, mask, _, _, _, array, _ = submission
         self._completion_head, _, completion_mask, _, _, self._completions, _, _ = completion
+
         ring_bytes = max(array + 4 * submission_entries, self._completions + _COMPLETION.size * completion_entries)
         self._rings = mmap.mmap(self._ring, ring_bytes, flags=mmap.MAP_SHARED, offset=_OFFSET_SQ_RING)
         self._entries = mmap.mmap(
@@ -398,25 +424,32 @@ class KernelSynchronizer:
         )
         self._mask = self._word(mask)
         self._completion_mask = self._word(completion_mask)
+
+        # The submission ring holds indexes into the entries. Each slot is tied to its own entry once and for all.
         for place in range(submission_entries):
             _WORD.pack_into(self._rings, array + 4 * place, place)
 
     def _word(self, offset: int) -> int:
+        """Read the 32-bit field at this offset of the rings."""
         return int(_WORD.unpack_from(self._rings, offset)[0])
 
     def start(self, file: HasFileno, done: _Done, *, may_block: bool = False) -> bool:
         """Submit the fsync to the kernel."""
         if self._done is not None:
             raise RuntimeError("an fsync is already in flight")
+
+        # Fill the next entry, and then advance the tail, which hands it to the kernel. The counters wrap at 32 bits.
         tail = self._word(self._tail)
         place = (tail & self._mask) * _SUBMISSION.size
         _SUBMISSION.pack_into(
             self._entries, place, _OP_FSYNC, 0, 0, file.fileno(), 0, 0, 0, _FSYNC_DATASYNC, 0, 0, 0, 0
         )
         _WORD.pack_into(self._rings, self._tail, tail + 1 & 0xFFFFFFFF)
+
         try:
             self._check(self._call(*self._enter_arguments))
         except OSError as error:
+            # The kernel has not taken the entry, so withdraw it, or the next call would submit this one.
             _WORD.pack_into(self._rings, self._tail, tail)
             self._loop.call_soon(done, error)
             return False
@@ -432,14 +465,19 @@ class KernelSynchronizer:
         os.close(self._signal)
 
     def _ended(self) -> None:
+        """Take the completion from the ring when the eventfd is readable, and report it."""
         try:
             os.eventfd_read(self._signal)
         except BlockingIOError:
-            return
+            return  # a spurious wakeup
+
+        # A completion is (user data, result, flags), and a negative result is an error number.
         head = self._word(self._completion_head)
         place = self._completions + (head & self._completion_mask) * _COMPLETION.size
         result = int(_COMPLETION.unpack_from(self._rings, place)[1])
         _WORD.pack_into(self._rings, self._completion_head, head + 1 & 0xFFFFFFFF)
+
+        # The callback may start the next fsync.
         done, self._done = self._done, None
         if done is not None:
             done(OSError(-result, os.strerror(-result)) if result < 0 else None)
@@ -457,9 +495,10 @@ def usable_cores(root: Path = Path("/")) -> float:
     groups = root / "sys/fs/cgroup"
     if not (groups / "cgroup.controllers").exists():
         return 0
+
+    # The quota of each enclosing group applies too. cpu.max has the CPU time, or "max", and the period that it is for.
     own = Path(_read(root / "proc/self/cgroup").rpartition("::/")[2].strip())
     files = [groups / each / "cpu.max" for each in (own, *own.parents)]
     limits = [file.read_text().split() for file in files if file.exists()]
-    return min(
-        [len(os.sched_getaffinity(0)), *[int(quota) / int(period) for quota, period in limits if quota != "max"]]
-    )
+    quota_cores = [int(quota) / int(period) for quota, period in limits if quota != "max"]
+    return min([len(os.sched_getaffinity(0)), *quota_cores])

@@ -126,7 +126,7 @@ def prepare_child() -> Callable[[], None]:
 
     The child cannot watch for that itself, because it may be stopped, or hold the GIL in an endless call.
     """
-    if _guard().poll() is not None:
+    if _guard().poll() is not None:  # the shell has died, so another one is started
         _guard.cache_clear()
     guard = _guard()
 
@@ -155,8 +155,8 @@ def activity(pid: int) -> tuple[bool | None, float]:
     try:
         process = psutil.Process(pid)
         times = process.cpu_times()
-        # macOS reports a sleeping process as running.
-        return None if psutil.MACOS else process.status() == psutil.STATUS_SLEEPING, times.user + times.system
+        is_asleep = None if psutil.MACOS else process.status() == psutil.STATUS_SLEEPING  # macOS always says "running"
+        return is_asleep, times.user + times.system
     except psutil.Error:  # The process is exiting.
         return False, 0.0
 
