@@ -12,19 +12,16 @@ import os
 import time
 import zlib
 from collections.abc import Generator, Iterator
-from functools import partial
 from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, is_hypothesis_test, settings
 
 from journal import invariants
-from loadtest.target import free_ports
 from storage import optimizations
-from tests.fork_server import ForkedProcess
 from tests.oracle import Oracle
 from tests.server import Server
-from tests.tiers import FUZZ, LOCAL_GATEWAY, SCALE_OUT, SEED
+from tests.tiers import FUZZ, SCALE_OUT, SECONDARY_PROCESS, SEED
 
 optimizations.check_plans = True
 invariants.enable()
@@ -56,7 +53,7 @@ def _start_order(item: pytest.Item) -> tuple[bool, bool, int]:
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Run each file in one worker, where its tests share their nodes. Leave out those for another kind of node."""
-    if SCALE_OUT or LOCAL_GATEWAY:
+    if SCALE_OUT or SECONDARY_PROCESS:
         items[:] = [item for item in items if not item.get_closest_marker("needs_full_node")]
     for item in items:
         if is_hypothesis_test(getattr(item, "obj", None)):
@@ -111,21 +108,6 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
             if isinstance(value, Server) and value.log.exists():
                 report.sections.append((f"log of {name}", value.log.read_text(errors="replace")[-4000:]))
     return report
-
-
-@pytest.fixture(scope="session", autouse=True)
-def _fork_cluster_nodes() -> Iterator[None]:
-    """Fork the nodes of a `LocalCluster` like those of a `Server`. `make fuzz` starts them normally.
-
-    Their ports are reserved, because a cluster of another test could take one while its node is not running.
-    """
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("deploy.server.sandbox.local_cluster._free_ports", free_ports)
-        if not FUZZ:
-            patch.setattr(
-                "deploy.server.sandbox.local_cluster._spawn", partial(ForkedProcess, has_sql=True, is_piped=False)
-            )
-        yield
 
 
 @pytest.fixture(scope="session")

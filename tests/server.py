@@ -1,9 +1,9 @@
 """A real Boreal process that tests can start, kill, restart and verify, and a cluster of such processes by role.
 
-With the variable `SCALE_OUT=1`, every `Server` without `roles`, `members` or `workers` is a stateless gateway over
-its own member and two storage nodes, whose ranges split early (`tests.growing_ranges`). With `LOCAL_GATEWAY=1`, such a
-`Server` instead has a worker process, which gets all its sessions (`tests.local_gateway_sessions`). With `PORTABLE=1`,
-every `Server` runs on the portable operating system layer (`tests.portable`).
+With the variable `SCALE_OUT=1`, every `Server` without `roles`, `members` or `processes` is a stateless gateway over
+its own member and two storage nodes, whose ranges split early (`tests.growing_ranges`). With `SECONDARY_PROCESS=1`,
+such a `Server` instead has a worker process, which gets all its sessions (`tests.secondary_sessions`). With
+`PORTABLE=1`, every `Server` runs on the portable operating system layer (`tests.portable`).
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ import psycopg
 from loadtest.node_process import NodeProcess
 from loadtest.target import foreign_environment, free_port
 from tests.fork_server import ForkedProcess
+from tests.member import MEMBER, sets_fleet_settings
 from tests.portable import PORTABLE
 from tests.stopwatch import stopwatch
 
@@ -89,11 +90,11 @@ class Server(NodeProcess):
         self.may_fork = True
         self.log_offset = 0
         self.behind: ScaleOut | None = None
-        is_plain = not {"roles", "members", "workers"} & set(settings)
+        is_plain = not {"roles", "members", "processes"} & set(settings)
         if is_plain and os.environ.get("SCALE_OUT"):
             self.become_gateway()
-        elif is_plain and os.environ.get("LOCAL_GATEWAY"):
-            self.settings["workers"], self.module = "2", "tests.local_gateway_sessions"
+        elif is_plain and os.environ.get("SECONDARY_PROCESS"):
+            self.settings["processes"], self.module = "2", "tests.secondary_sessions"
 
     def become_gateway(self) -> ScaleOut:
         """Make this node a stateless gateway of a new cluster before it starts, unless it is one. Return `behind`."""
@@ -129,10 +130,13 @@ class Server(NodeProcess):
             if self.module != "tests.tiny_thresholds":
                 settings.setdefault("BOREAL_ANALYTICS_BYTES_MAX", "1")
             settings.setdefault("BOREAL_LOCALE", os.environ.get("TEST_LOCALE", "C"))
-        if "workers" in self.settings:  # they start after the main process, and are not forked by the fork server
-            self.ready_seconds_max = READY_SECONDS_MAX * (1 + int(self.settings["workers"]))
+        if "processes" in self.settings:  # they start after the main process, and are not forked by the fork server
+            self.ready_seconds_max = READY_SECONDS_MAX * (1 + int(self.settings["processes"]))
         self.log_offset = self.log.stat().st_size
-        return self._run([self.module, "start", *options], {**self.environment, **settings}, log)
+        arguments, variables = [self.module, "start", *options], {**self.environment, **settings}
+        if sets_fleet_settings(variables) and (self.checkout / "tests/member.py").exists():  # 0.2.0 accepts them
+            arguments.insert(0, MEMBER)
+        return self._run(arguments, variables, log)
 
     def _run(
         self, arguments: list[str], variables: dict[str, str], stderr: IO[bytes]
@@ -175,7 +179,7 @@ class Server(NodeProcess):
             with_data = (*self.behind.members, *self.behind.storage_nodes)
             return min((node.verify() for node in with_data), key=lambda report: bool(report["ok"]))
         with open(os.devnull, "wb") as stderr:
-            process = self._run(["deploy.cli", "verify", "--data", str(self.data), "--json"], {}, stderr)
+            process = self._run(["deploy.cli", "data", "verify", "--data", str(self.data), "--json"], {}, stderr)
         assert process.stdout is not None
         with process.stdout:
             report: dict[str, object] = json.load(process.stdout)

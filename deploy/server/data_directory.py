@@ -33,8 +33,8 @@ ASIDE_NAME = "old"
 RECENT_STATEMENTS_NAME = "recent_statements"
 """The file with the statements that the next start plans in advance."""
 
-LOCAL_GATEWAYS_NAME = "workers"
-"""The subdirectory with the sockets and temporary files of local gateways. Each start and stop deletes it."""
+SECONDARIES_NAME = "workers"
+"""The subdirectory with the sockets and temporary files of secondary processes. Each start and stop deletes it."""
 
 LAUNCHER_NAME = "launcher"
 """The subdirectory that the parent of a local fleet's hosts locks. The first host locks the directory itself."""
@@ -100,8 +100,8 @@ def salvage_advice(directory: Path) -> str:
     """Return what an operator can do about a member's data directory with which the node cannot start."""
     salvage = shlex.join(["boreal", "data", "salvage", "NEW_DIRECTORY", "--from", str(directory)])
     return (
-        f"Keep the files. For a single node, restore a backup, or save what is sound with `{salvage}`. Replace a "
-        "member of a cluster as described in docs/guides/troubleshoot.md."
+        f"Keep the files. For a single node, restore a backup, or save what is sound with `{salvage}`. A fleet "
+        "replaces a damaged member by itself (docs/guides/troubleshoot.md)."
     )
 
 

@@ -1,4 +1,4 @@
-"""The node's side of offloading: forking a bounded number of workers, relaying their messages, and ending them.
+"""The node's side of offloading: forking a bounded number of workers, forwarding their messages, and ending them.
 
 A fork blocks all sessions for 3 to 20 ms, and slows the node for as long again. Forks are therefore limited to
 1/`FORK_SHARE` of the time and happen in order of arrival, and at most `forked_workers_max` workers run concurrently. A
@@ -90,7 +90,7 @@ class WorkerPool:
         transaction_ids: The node's ID allocator, from which workers receive blocks of IDs.
 
     Attributes:
-        enabled: Whether work may be offloaded. False in workers and in standalone gateways (simulation, tools).
+        enabled: Whether work may be offloaded. False in workers and in standalone SQL services (simulation, tools).
         worker_side: The worker's own state in a worker process; None in the node.
         made, hung: The numbers of forked and hung workers, for metrics.
     """
@@ -130,11 +130,11 @@ class WorkerPool:
 
     def is_waiting(self, tasks: TaskRunner) -> bool:
         """Check whether a session's statement is waiting for a worker slot."""
-        return tasks in self._queue or any(copy.tasks is tasks for copy in self._stopped)
+        return tasks in self._queue or any(worker.tasks is tasks for worker in self._stopped)
 
     def _full(self, roles: Iterable[int]) -> set[int]:
         """Return the roles among `roles` for which no additional worker may run now."""
-        working = Counter([copy.role for copy in self.running - self._blocked if not copy.is_stopped])
+        working = Counter([worker.role for worker in self.running - self._blocked if not worker.is_stopped])
         is_full = working.total() >= self._workers_max
         return {role for role in roles if is_full or working[role] >= self._share}
 
@@ -367,7 +367,7 @@ class Worker:
             self.end()
 
     def follow(self) -> Work:
-        """Relay the worker's output and serve its requests until it ends; return its result or raise its error.
+        """Forward the worker's output and serve its requests until it ends; return its result or raise its error.
 
         Raises:
             LockConflict: The statement must wait for another transaction and then be retried.

@@ -118,7 +118,7 @@ def _packed(numbers: list[int]) -> Sequence[int]:
     """Return the numbers in 8 bytes each, if they fit."""
     try:
         return array("q", numbers)
-    except OverflowError:  # No gateway makes such an id, but no proposal may raise an exception.
+    except OverflowError:  # No SQL node makes such an id, but no proposal may raise an exception.
         return tuple(numbers)
 
 

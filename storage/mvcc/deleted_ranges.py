@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from storage.encoding import keys
-from storage.encoding.versions import ARCHIVE_PREFIX, AREAS
+from storage.encoding.versions import AREAS, HISTORY_PREFIX
 
 BYTES_MIN = 128 << 10
 """Fewer deleted bytes are not worth a flush."""
@@ -59,9 +59,9 @@ class DeletedRanges:
         self.note(prefix, keys.successor(prefix), size_bytes + _RANGE_DELETION_BYTES)
 
     def delete_relation(self, batch: Any, prefix: bytes, size_bytes: int) -> None:
-        """Like `delete_prefix`, for a table or index. Its bytes may be in rows or in large values, but not archived."""
+        """Like `delete_prefix`, for a table or index. Its bytes are in rows or large values, not the history store."""
         for area in AREAS:
-            self.delete_prefix(batch, area + prefix, 0 if area == ARCHIVE_PREFIX else size_bytes)
+            self.delete_prefix(batch, area + prefix, 0 if area == HISTORY_PREFIX else size_bytes)
 
     def note_keys(self, deleted: Mapping[bytes, bytes]) -> None:
         """Count deleted values, given by stored key."""

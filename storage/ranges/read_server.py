@@ -105,7 +105,7 @@ class Replicas(Protocol):
         """Return a storage view that has `key`, or None."""
 
     def hold_snapshot(self, owner: Any, snapshot: int | None) -> None:
-        """Keep the versions that `snapshot` reads from being archived or collected. None ends the owner's hold."""
+        """Keep the versions that `snapshot` reads out of the history store. None ends the owner's hold."""
 
     def note_read(self, view: StorageView, key: bytes, rows: int) -> None:
         """Count a request that has read this many rows, beginning at `key`, toward the load of a storage view."""
@@ -119,7 +119,7 @@ class _OpenScan(NamedTuple):
 
     request: ScanRequest
     view: StorageView
-    reads_archive: bool
+    reads_history: bool
 
 
 class _Measurement(NamedTuple):
@@ -311,7 +311,7 @@ class ReadServer:
             return view
         store = view.store
         low, high = max(low, view.bounds.low), min(high, view.bounds.high)
-        name = _OpenScan(request, view, snapshot < store.archived_us)
+        name = _OpenScan(request, view, snapshot < store.history_us)
         scan = self._take_kept(name) if self._kept else None
         pushed = prepared(request.pushdown) if request.pushdown and ENABLED.storage_pushdown else None
         if projection is None:
@@ -403,6 +403,9 @@ class ReadServer:
         deadline = self._monotonic() + SLICE_SECONDS
         reducer = FirstRows(pushdown, pushdown.cut) if pushdown.cut else Merge(pushdown.roles)
         is_reducing = bool(pushdown.cut or pushdown.roles) and not request.only_filters
+
+        # Matches are collected in the reducer, or else become pages immediately. A filter may reject nearly all rows,
+        # so the bytes examined and the time limit the reply too.
         size = matched = rejected = examined_bytes = 0
         while True:
             if any(columns := scan.fetch_columns()):
@@ -419,6 +422,9 @@ class ReadServer:
             is_full = is_full or size >= REPLY_BYTES or examined_bytes >= EXAMINED_BYTES_MAX
             if scan.done or is_full or self._monotonic() > deadline:
                 break
+
+        # The reduced rows are sent in pages. There is always a first one, which carries the bytes examined, so that
+        # they are metered even if no row matched.
         if is_reducing and examined_bytes:
             reduced = reducer.rows()
             reply.has_many_rows = len(reduced) >= max(REDUCED_ROWS_MAX, matched) // 2

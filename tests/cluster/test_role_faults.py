@@ -26,13 +26,17 @@ from typing import Any
 import psycopg
 import pytest
 
+from deploy.server.backup.planning import RestorePoint
+from deploy.server.backup.restore import restore
 from deploy.server.node.exit_status import EXIT_ERROR, EXIT_FAILURE
 from deploy.server.sandbox.faults import FaultSettings, write_faults
+from deploy.tools.cli.backup import open_backup
 from tests.cluster.test_erasure import DELETIONS, HISTORY, SETTINGS, Markers, erase, run
 from tests.cluster.test_full_disk import status_of
 from tests.cluster.test_index_builds import assert_index_is_complete
 from tests.cluster.test_moving_consumer import SECONDS_MAX, value_of, wait_until
 from tests.deploy.server.keys.places import Disk, mounted_disk
+from tests.member import load_member
 from tests.server import NEXT_RELEASE, ScaleOut, Server
 from tests.stopwatch import stopwatch
 from tests.tiers import needs_full_node
@@ -179,7 +183,7 @@ def check(cluster: ScaleOut, acknowledged: list[int], *verify_options: object) -
     for gateway in cluster.gateways:
         assert set(value_of(gateway, "SELECT array_agg(id) FROM debit JOIN credit USING (id)")) >= set(acknowledged)
     wait_until(lambda: value_of(cluster.gateways[0], "SELECT bool_and(state = 'serving') FROM sys.ranges"))
-    run("verify", "--cluster", "--tables", "--data", cluster.members[0].data, *verify_options)
+    run("data", "verify", "--cluster", "--tables", "--data", cluster.members[0].data, *verify_options)
     assert cluster.stop() == 0
     for node in (*cluster.members[:2], *cluster.storage_nodes):
         assert (report := node.verify())["ok"], report
@@ -272,7 +276,7 @@ def test_backup_erasure_and_restore(tmp_path: Path) -> None:
     (n1, *_), (g1, _) = cluster.members, cluster.gateways
     # Erasure leaves the boundaries of ranges, so the keys with markers are in the first table, far from any middle.
     with under_load(cluster, "--backup", target, prepare=lambda: markers.run(g1, HISTORY)) as ledger:
-        run("backup", target, "--data", n1.data, "--base")
+        run("data", "backup", target, "--data", n1.data, "--base")
         for node in cluster.storage_nodes:
             assert node.stop() == 0
             assert markers.found_in(node.data).keys() >= {"key", "unique", "large", "dropped"}
@@ -286,11 +290,12 @@ def test_backup_erasure_and_restore(tmp_path: Path) -> None:
             assert markers.found_in(directory).keys() <= {"kept"}, markers.found_in(directory)
         ledger.advance()
         backed_up = list(ledger.acknowledged)
-        run("backup", target, "--data", n1.data)
+        run("data", "backup", target, "--data", n1.data)
     restored = two_regions(tmp_path / "new", range_bytes_max="2000000", generation="2")
     for node in (*restored.members, *restored.storage_nodes):
         settings = {f"BOREAL_{name.upper()}": value for name, value in node.settings.items()}
-        run("restore", target, "--data", node.data, "--storage-nodes", "s1,s2", **settings)
+        config, saved = load_member(None, settings, {"data_directory": str(node.data)}), open_backup(str(target))
+        restore(saved, config, RestorePoint(), is_recent=False, progress=lambda *_: None, storage_nodes=("s1", "s2"))
     try:
         restart(*restored.nodes)
         assert value_of(restored.gateways[1], "UPDATE person SET note = '' RETURNING more") == markers["kept"]

@@ -61,11 +61,12 @@ class Operator:
         self.inventory.write_text(example.replace("idle_seconds = 60", "idle_seconds = 1"))
 
     def command(self, verb: str, *arguments: str | Path) -> list[str | Path]:
-        return [sys.executable, "-m", "deploy.cli", "hosts", verb, self.inventory, *arguments]
+        words = ("status", "--inventory") if verb == "status" else ("fleet", verb)
+        return [sys.executable, "-m", "deploy.cli", *words, self.inventory, *arguments]
 
     def hosts(self, verb: str, *arguments: str | Path, fails: bool = False) -> str:
         began, done = time.monotonic(), self.machines.operate(*self.command(verb, *arguments))
-        print(f"\n$ boreal hosts {verb}   ({time.monotonic() - began:.0f} s)\n{done.stdout}{done.stderr}")
+        print(f"\n$ boreal fleet {verb}   ({time.monotonic() - began:.0f} s)\n{done.stdout}{done.stderr}")
         assert bool(done.returncode) == fails, done.stdout + done.stderr
         return done.stdout + done.stderr
 
@@ -142,7 +143,9 @@ def operate(home: Path, features: str = "") -> Iterator[Operator]:
 
     def with_dns(host: str, *arguments: Any, **options: Any) -> Any:
         names = [hosts[0] for region, hosts in REGIONS.items() if f".dsql.{region}." in host]
-        address = ADDRESSES["west1" if host.startswith("api.") else names[0]] if names else host
+        address = host
+        if names:
+            address = ADDRESSES["west1" if host.startswith("api.") else names[0]]
         return resolve(address, *arguments, **options)
 
     with contextlib.closing(Machines(directory, ADDRESSES)) as machines, pytest.MonkeyPatch.context() as patch:

@@ -31,7 +31,7 @@ def main() -> int:
     parser.add_argument("--count", type=int, default=100, help="how many")
     parser.add_argument("--seconds", type=float, help="virtual seconds under faults")
     parser.add_argument("--mutants", action="store_true", help="count the seeds that catch each mutant")
-    parser.add_argument("--sql", action="store_true", help="clients speak SQL to gateways")
+    parser.add_argument("--sql", action="store_true", help="clients speak SQL to the members")
     parser.add_argument("--region", action="store_true", help="like --sql, with all nodes in one region")
     parser.add_argument("--scale-out", action="store_true", help="stateless gateways, storage nodes, tiny ranges")
     parser.add_argument("--hashes", action="store_true", help="print the hash of each seed's output")
@@ -41,8 +41,14 @@ def main() -> int:
     if arguments.story:
         print(run_story(arguments.story, SEED if arguments.seed is None else arguments.seed))
         return 0
-    plan = replace(ONE_REGION if arguments.region else SQL if arguments.sql else Plan(), seconds=Plan.seconds)
-    plan = SCALE_OUT if arguments.scale_out else plan
+    if arguments.scale_out:
+        plan = SCALE_OUT
+    elif arguments.region:
+        plan = replace(ONE_REGION, seconds=Plan.seconds)
+    elif arguments.sql:
+        plan = replace(SQL, seconds=Plan.seconds)
+    else:
+        plan = Plan()
     plan = plan if arguments.seconds is None else replace(plan, seconds=arguments.seconds)
     if arguments.seed is not None:
         result = run_seed(arguments.seed, plan)

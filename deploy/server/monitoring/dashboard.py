@@ -193,7 +193,7 @@ ROWS = {
         Panel(
             "Free disk space",
             "percentunit",
-            "The free share of each storage node's disk. Add a storage node before it runs out.",
+            "The free share of each storage node's disk. Add a host before it runs out.",
             {"{{node}}": f"min by (node) ({_now('boreal_storage_node_disk_free_ratio')})"},
         ),
     ],
@@ -201,8 +201,8 @@ ROWS = {
         Panel(
             "CPU",
             "percentunit",
-            "CPU usage of the node and its local gateways, relative to one core. Background threads, such as RocksDB "
-            "compaction, can take it above 100%. Forked workers are not included.",
+            "CPU usage of the node and its secondary processes, relative to one core. Background threads, such as "
+            "RocksDB compaction, can take it above 100%. Forked workers are not included.",
             {_INSTANCE: _rate("process_cpu_seconds_total")},
         ),
         Panel(

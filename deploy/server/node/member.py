@@ -2,8 +2,8 @@
 
 | kind of member          | view        | serves gateways and storage nodes |
 | ----------------------- | ----------- | --------------------------------- |
-| single node             | all keys    | only its own local gateways              |
-| full node, follower     | all keys    | yes                               |
+| single node             | all keys    | only its own secondary processes              |
+| full node, non-voting   | all keys    | yes                               |
 | member without tables   | system keys | yes                               |
 | witness                 | none        | no                                |
 """
@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING
 
 from deploy.server.admin.api import RangeLocation, RangeLocations
 from deploy.server.backup import status_file
-from deploy.server.config import Config
+from deploy.server.config import MOVE_GUIDE, Config, ConfigError
 from deploy.server.data import scrub
 from deploy.server.data.disk_space import DiskSpace
 from deploy.server.data.erasure import ERASED_NAME
@@ -41,15 +41,18 @@ from deploy.server.node.strong_reads import ReplicaReads
 from frontend.stream.retention import SlotRetention, member_slots
 from journal.callbacks import result_of
 from journal.configuration import Peer
-from journal.errors import HistoryDiffers
+from journal.environment import Disk
+from journal.errors import CorruptData, HistoryDiffers
 from journal.event import Proposal, Verdict, Write
-from journal.remote.gateway_services import GatewayServices
+from journal.raft.identity import known_peers
+from journal.remote.sql_node_services import SqlNodeServices
 from journal.runtime.replica import Replica, ReplicaSettings
 from journal.trusted_time import ClockReport, TrustedClock
 from storage.disk_room import DiskRoom
 from storage.encoding.bounds import ALL_KEYS, SYSTEM_KEYS, Bounds
 from storage.ranges.range_map import RangeMap
 from storage.ranges.read_requests import OVERVIEW
+from storage.ranges.replica_files import RANGES_NAME
 from storage.ranges.reports import Overview
 from storage.view import WRITE_BUFFER_BYTES, Frontier, StorageView
 
@@ -81,7 +84,7 @@ class Member(JournalPart):
 
     replica: Replica
     retention: Retention
-    gateway_services: GatewayServices | None = None
+    sql_node_services: SqlNodeServices | None = None
     reads: ReplicaReads | None = None
     slot_retention: SlotRetention | None = None
     committer: Committer | None = None
@@ -90,6 +93,8 @@ class Member(JournalPart):
         """Open the view and the replica, and replay the events that the view lacks."""
         config, context, closing = self.config, self.context, self.context.closing
         began = time.perf_counter()
+        if not config.node.members:
+            _refuse_cluster_directory(context.environment.disk, context.directory)
         # An empty member is stopped by its peers. A single node would start as an empty database.
         records = () if config.node.members else (status_file.FILE, scrub.FILE)
         require_journal(context.environment.disk, context.directory, records)
@@ -231,7 +236,7 @@ class Member(JournalPart):
 
         replica = self.replica
         endpoint = self.endpoint = self.context.open_endpoint()
-        self.gateway_services = GatewayServices(replica, endpoint)
+        self.sql_node_services = SqlNodeServices(replica, endpoint)
         serve_system_keys(endpoint, view)
         endpoint.serve(CLUSTER_STATUS, lambda channel, _, reply: reply(replica.report(has_majority=self.has_joined)))
         MemberPort(replica, endpoint)
@@ -440,6 +445,23 @@ def _fetch_base(address: str, bounds: Bounds, path: Path, first: int, last: int)
     return fetch_base(address, bounds, path, first, last)
 
 
+def _refuse_cluster_directory(disk: Disk, directory: Path) -> None:
+    """Raise ConfigError if a single node is started on the directory of a cluster's member or storage node."""
+    if (directory / RANGES_NAME).is_dir() and not (directory / "journal").is_dir():
+        owner = "a storage node"
+    else:
+        try:
+            peers = known_peers(disk, str(directory / "journal"))
+        except (OSError, CorruptData):
+            return  # The directory is new, or the journal's recovery repairs or reports the file.
+        if not peers:
+            return
+        owner = f"a member of a cluster with {', '.join(peers)}"
+    refusal = ConfigError(f"{directory} belongs to {owner}, and only a fleet runs clusters")
+    refusal.next_step = f"To move the cluster into a fleet, or to continue it as a single node, see {MOVE_GUIDE}."
+    raise refusal
+
+
 def replica_settings(config: Config, disk: DiskSpace) -> ReplicaSettings:
     """Return the journal's share of a member's settings."""
     segment_bytes = disk.fitted(config.segments.journal_segment_bytes)
@@ -453,7 +475,7 @@ def replica_settings(config: Config, disk: DiskSpace) -> ReplicaSettings:
         joining=config.node.joins,
         witness=config.node.is_witness,
         has_tables=config.node.has_all_tables,
-        has_gateway=config.node.runs_sql,
+        runs_sql=config.node.runs_sql,
         window_us=config.limits.conflict_window_seconds * 1_000_000,
         window_keys_max=window_keys_max(config.limits),
         transaction_bytes_max=config.limits.transaction_bytes_max,

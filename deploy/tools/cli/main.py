@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import copy
 import importlib
 import json
 import os
@@ -27,13 +26,13 @@ from deploy.server.data_directory import DEMO_PREFIX
 from deploy.server.keys.fscrypt import EXIT_KEY
 from deploy.server.node.exit_status import EXIT_AGAIN, EXIT_ERROR, exit_status
 from deploy.server.node.process import keep_watchdog, prepare_process, tune_garbage_collection, unlock_data
-from deploy.tools.cli import accounts
+from deploy.tools.cli import accounts, hosts
 from deploy.tools.cli.access_keys import access_key
 from deploy.tools.cli.auth import cert, token
 from deploy.tools.cli.backup import backup, open_backup, restore
 from deploy.tools.cli.branch import branch
 from deploy.tools.cli.debug import debug
-from deploy.tools.cli.discovery import NODE_DIRECTORY, admin_directory, node_directory
+from deploy.tools.cli.discovery import NODE_DIRECTORY, node_directory
 from deploy.tools.cli.errors import (
     CommandError,
     errors_as_json,
@@ -45,13 +44,12 @@ from deploy.tools.cli.errors import (
 from deploy.tools.cli.export import export
 from deploy.tools.cli.fleet import fleet
 from deploy.tools.cli.history import history
-from deploy.tools.cli.hosts import hosts
 from deploy.tools.cli.import_command import import_database
 from deploy.tools.cli.key import key as key_commands
 from deploy.tools.cli.load import load
 from deploy.tools.cli.mcp import mcp
-from deploy.tools.cli.node import member, storage
 from deploy.tools.cli.options import file_option, json_option, option
+from deploy.tools.cli.recover import recover
 from deploy.tools.cli.remembered import recall, remember
 from deploy.tools.cli.salvage import salvage
 from deploy.tools.cli.sandbox import sandbox
@@ -94,7 +92,7 @@ class _Commands(click.Group):
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """Return the command, or None. Raise UsageError for the name of a subcommand, which click would not suggest."""
         if cmd_name not in self.commands and not ctx.resilient_parsing:
-            for group in (sandbox, cluster, fleet, service):
+            for group in (*_GROUPS, sandbox, cluster, fleet, service):
                 if cmd_name in group.commands:
                     ctx.fail(f"No such command '{cmd_name}'. Did you mean `boreal {group.name} {cmd_name}`?")
         return self.commands.get(cmd_name)
@@ -142,7 +140,6 @@ _http_port = click.option(
     help="Behave like PostgreSQL, like Aurora DSQL, or like DSQL with its refusals and limits [default: postgres].",
 )
 @click.option("--processes", type=int, metavar="N", help="Number of processes that serve clients [default: 1].")
-@click.option("--workers", type=int, hidden=True)
 @click.option("--kms-key", metavar="URI", help="Encrypt the data directory with this AWS KMS, Vault or file key.")
 @file_option("--config", "config_file", help="TOML configuration file.")
 def start(**given: Any) -> None:
@@ -369,7 +366,6 @@ def verify(
     report: Report | RangesReport
     with errors_as_json(as_json, {"ok": False}), exit_on_sigterm():
         directory = node_directory(data_directory)
-        directory = admin_directory(directory) if cluster else directory
         unlock_for_command(directory)
         if cluster:
             from deploy.server.backup.verify_cluster import verify_cluster
@@ -386,20 +382,13 @@ def verify(
     sys.exit(0 if report.ok else 1)
 
 
-def _add_alias(group: click.Group, command: click.Command, name: str | None = None) -> None:
-    """Let a group accept a command under the name that release 0.1 gave it, without listing it in the help."""
-    alias = copy.copy(command)
-    alias.hidden = True
-    group.add_command(alias, name)
-
-
 _GROUPS = (
     click.Group(
         "data",
         [backup, branch, export, history, import_database, restore, salvage, scrub, undo, usage, verify],
         help="Back up, restore, import, export and check data, and show or undo its changes.",
     ),
-    click.Group("node", [debug, member, storage], help="Diagnose a node, and manage members and storage nodes."),
+    click.Group("node", [debug, recover], help="Diagnose a node, or open the files of a cluster's member."),
     click.Group("auth", [access_key, cert, key_commands, token], help="Manage credentials and encryption keys."),
 )
 for _command in (
@@ -417,14 +406,7 @@ for _command in (
     stream,
 ):
     main.add_command(_command)
-for _name in ("check", "deploy", "logs", "package", "restore", "upgrade"):
-    fleet.add_command(hosts.commands[_name])
-for _each in accounts.COMMANDS:
+for _each in (*hosts.COMMANDS, *accounts.COMMANDS):
     fleet.add_command(_each)
 service.add_command(bill)
-for _command in (hosts, *(each for group in _GROUPS for each in group.commands.values())):
-    _add_alias(main, _command)
-for _command in (*sandbox.commands.values(), stop_command):
-    _add_alias(cluster, _command)
-_add_alias(main, stop_command, "drain")
 report_errors(main)

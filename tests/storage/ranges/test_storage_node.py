@@ -26,7 +26,7 @@ from journal.raft.transport import RECORD_FORMAT
 from journal.remote import client as client_module
 from journal.remote import commits, links
 from journal.remote.client import JournalClient
-from journal.remote.gateway_services import GatewayServices
+from journal.remote.sql_node_services import SqlNodeServices
 from loadtest.target import free_port
 from storage import maintenance
 from storage.encoding.bounds import ALL_KEYS, SYSTEM_KEYS, Bounds
@@ -57,8 +57,8 @@ def _timing(monkeypatch: pytest.MonkeyPatch) -> None:
         (storage_node, "TICK_SECONDS", 0.02), (storage_node, "UNWANTED_SECONDS", 0.05),
         (storage_node, "RETRY_SECONDS", 0.01), (storage_node, "RETRY_SECONDS_MAX", 0.1),
         (storage_node, "FLUSH_SECONDS", 0.5), (storage_node, "COLLECT_SECONDS", 0.1),
-        (maintenance, "COLLECT_SECONDS", 0.1), (maintenance, "ARCHIVE_INTERVAL_SECONDS", 0.1),
-        (maintenance, "ARCHIVE_AFTER_US", 0), (trimming, "KEYS_PER_STEP", 20), (staged_writes, "ROWS_PER_STEP", 8),
+        (maintenance, "COLLECT_SECONDS", 0.1), (maintenance, "HISTORY_INTERVAL_SECONDS", 0.1),
+        (maintenance, "HISTORY_AFTER_US", 0), (trimming, "KEYS_PER_STEP", 20), (staged_writes, "ROWS_PER_STEP", 8),
         (links, "TICK_SECONDS", 0.05), (commits, "LEADER_SECONDS_MAX", 600), (client_module, "LEADER_SECONDS_MAX", 600),
     ):  # fmt: skip
         monkeypatch.setattr(module, name, value)
@@ -76,7 +76,7 @@ class Storage:
         self.view = view = StorageView(path / f"member-{seed}", bounds=member_keys, cache_bytes=1 << 20)
         self.replica.subscribe(view.apply, 0)
         serve_system_keys(endpoint, view)
-        GatewayServices(self.replica, endpoint)
+        SqlNodeServices(self.replica, endpoint)
         self.lender = RangeLender(
             endpoint, self.replica.lifetime, path / "lent", lambda bounds: view if view.bounds.covers(bounds) else None
         )

@@ -20,7 +20,6 @@ import pytest
 from click.testing import CliRunner
 
 from boreal.testing import Node, NodeError
-from deploy.server import config as configuration
 from deploy.server.admin.api import ControlError, ErasureOrder, await_commits, send_erasure_request
 from deploy.server.backup.branch import Branched, create_branch
 from deploy.server.backup.journal_reader import JournalReader
@@ -30,7 +29,6 @@ from deploy.server.data.space_recovery import CHECK_SECONDS
 from deploy.server.data_directory import UnfinishedDirectory, holder, refuse_unfinished
 from deploy.server.keys.fscrypt import EXIT_KEY
 from deploy.server.node.member import replica_settings
-from deploy.server.sandbox.local_cluster import LocalCluster
 from deploy.tools.cli.main import main
 from deploy.tools.cli.mcp import disposable_branch
 from journal.configuration import Peer
@@ -42,6 +40,8 @@ from loadtest.service import Service, wait_until
 from tests.deploy.server.keys.places import boreal, key_file, mounted_disk
 from tests.deploy.tools.mcp.test_server import failure, in_process
 from tests.frontend.http.webhook_receiver import Receiver
+from tests.local_cluster import LocalCluster
+from tests.member import load_member
 from tests.server import ScaleOut, Server
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
@@ -127,7 +127,7 @@ def test_erasure_names_the_branches_that_exist(source: Server, tmp_path: Path) -
     for name in "kept", "deleted":
         branch(source.data, tmp_path / name)
     shutil.rmtree(tmp_path / "deleted")
-    output = CliRunner().invoke(main, f"history erase --data {source.data} --before now --timeout 0 --yes").output
+    output = CliRunner().invoke(main, f"data history erase --data {source.data} --before now --timeout 0 --yes").output
     assert f"{tmp_path}/kept/data: may hold old values" in output
     assert f"{tmp_path}/deleted" not in output
 
@@ -206,8 +206,8 @@ def test_a_branch_has_all_or_nothing_of_a_large_transaction(source: Server, tmp_
 def test_a_branch_without_commits_can_be_backed_up(source: Server, tmp_path: Path) -> None:
     branch(source.data, tmp_path)
     with Server(tmp_path) as node:
-        boreal("backup", tmp_path / "backup", "--data", node.data)
-    boreal("restore", tmp_path / "backup", "--data", tmp_path / "restored/data")
+        boreal("data", "backup", tmp_path / "backup", "--data", node.data)
+    boreal("data", "restore", tmp_path / "backup", "--data", tmp_path / "restored/data")
     with Server(tmp_path / "restored") as node:
         assert run(node.dsn, "TABLE t") == [(1, "old")]
 
@@ -239,9 +239,9 @@ def test_a_branch_of_a_follower_founds_a_cluster(tmp_path: Path) -> None:
             branch(old.data(follower), tmp_path)
         old.kill(follower)
 
-        config = configuration.load(new.directory / "n1/boreal.toml", {}, {})
+        config = load_member(new.directory / "n1/boreal.toml", {}, {})
         settings = replica_settings(config, DiskSpace(new.data("n1"), None))
-        found_cluster(SystemDisk(), settings, Peer("n1", *config.node.peer_address, False))
+        found_cluster(SystemDisk(), settings, [Peer("n1", *config.node.peer_address, False)])
         first, second = JournalReader(new.data("n1")).timelines().branches
         assert first.end_lsn == second.end_lsn
         new.start("n1")
@@ -253,7 +253,7 @@ def test_a_branch_of_a_follower_founds_a_cluster(tmp_path: Path) -> None:
         old.stop()
         new.stop()
     for name in "n1", "n2":
-        boreal("verify", "--data", new.data(name))
+        boreal("data", "verify", "--data", new.data(name))
 
 
 @pytest.mark.release
@@ -272,8 +272,8 @@ def test_revoking_the_key_stops_a_branch(tmp_path: Path) -> None:
     settings = {"kms_key": key_file(tmp_path / "key"), "kms_check_seconds": "0.2", "kms_grace_seconds": "1"}
     with mounted_disk(tmp_path) as disk, Server(disk.path / "source", **settings) as source:
         run(source.dsn, "CREATE TABLE t AS SELECT 'Zq8-confidential' AS v")
-        assert "were copied" in boreal("branch", disk.path / "data", "--from", source.data)
-        assert f"branch {disk.path}/data was not changed" in boreal("key", "rotate", "--data", source.data)
+        assert "were copied" in boreal("data", "branch", disk.path / "data", "--from", source.data)
+        assert f"branch {disk.path}/data was not changed" in boreal("auth", "key", "rotate", "--data", source.data)
         with Server(disk.path, **settings) as node:
             assert run(node.dsn, "TABLE t") == [("Zq8-confidential",)]
             assert not disk.readable(["Zq8-confidential"])

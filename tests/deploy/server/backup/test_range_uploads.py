@@ -24,7 +24,6 @@ from unittest.mock import Mock
 import msgspec
 import pytest
 
-from deploy.server import config
 from deploy.server.admin.api import RangeLocation, RangeLocations, fetch_range_locations
 from deploy.server.backup import range_copies, range_uploads
 from deploy.server.backup.create import BackupWriter, decode_mark, read_through
@@ -55,6 +54,7 @@ from tests.deploy.server.backup.test_backup import opened, silent
 from tests.deploy.server.backup.test_by_range import Cluster, History, replay
 from tests.deploy.server.backup.test_by_range import history as history
 from tests.deploy.server.backup.test_ranges_end_to_end import boreal
+from tests.member import load_member
 from tests.server import ScaleOut, Server, free_port
 
 pytestmark = pytest.mark.xdist_group("range uploads")
@@ -448,27 +448,27 @@ def test_a_members_archive_is_uploaded_by_its_storage_nodes_and_restored(tmp_pat
 
         os.kill(silent_node.pid, signal.SIGSTOP)
         began_ns = time.time_ns()
-        done = boreal("backup", archive, "--base", "--data", member.data)
+        done = boreal("data", "backup", archive, "--base", "--data", member.data)
         assert (done.returncode, "took a base snapshot" in done.stderr) == (0, True), done.stderr
         assert "through this member" not in done.stderr + member.log.read_text()
         assert sum(uploads()) - sum(before) >= 8
         assert uploads()[0] == before[0]
         os.kill(silent_node.pid, signal.SIGCONT)
 
-        done = boreal("backup", tmp_path / "private", "--data", member.data)
+        done = boreal("data", "backup", tmp_path / "private", "--data", member.data)
         assert "through this member" in done.stderr
         assert f"its archive, {archive}, is not the target of this backup" in done.stderr
         assert cluster.stop() == 0
     assert int(verify(target, silent).bases[-1].folder.partition("/")[2]) > began_ns
 
     single = Server(tmp_path / "single")
-    assert boreal("restore", archive, "--key", key, "--recent", "--data", single.data).returncode == 0
+    assert boreal("data", "restore", archive, "--key", key, "--recent", "--data", single.data).returncode == 0
     with single:
         assert totals(single) == expected
     copy = ScaleOut(tmp_path / "copy", cluster="copy")
     for node in (*copy.members, *copy.storage_nodes):
         environment = {f"BOREAL_{name.upper()}": value for name, value in node.settings.items()}
-        loaded = config.load(None, environment | {"BOREAL_DATA_DIRECTORY": str(node.data)}, {})
+        loaded = load_member(None, environment | {"BOREAL_DATA_DIRECTORY": str(node.data)}, {})
         restore(target, loaded, RestorePoint(), is_recent=True, progress=silent, storage_nodes=("s1", "s2"))
     with copy:
         assert totals(copy.gateways[0]) == expected
@@ -507,7 +507,7 @@ def test_a_running_node_replaces_the_replica_that_a_base_snapshot_finds_damaged(
         return bool(ranges) and all(len(each.replicas) == 2 for each in ranges)
 
     def back_up() -> None:
-        done = boreal("backup", archive, "--base", "--data", cluster.members[0].data)
+        done = boreal("data", "backup", archive, "--base", "--data", cluster.members[0].data)
         assert "took a base snapshot" in done.stderr
         assert "through this member" not in done.stderr
 
@@ -525,6 +525,6 @@ def test_a_running_node_replaces_the_replica_that_a_base_snapshot_finds_damaged(
         until(lambda: "built a replica" in chosen.log.read_text().partition("Corruption")[2])
     verify(opened(archive), silent)
     single = Server(tmp_path / "single")
-    assert boreal("restore", archive, "--recent", "--data", single.data).returncode == 0
+    assert boreal("data", "restore", archive, "--recent", "--data", single.data).returncode == 0
     with single:
         assert totals(single) == expected
