@@ -78,6 +78,8 @@ def bind_any_call(
     name = node.names[-1]
     if len(node.arguments) > ARGUMENTS_MAX:
         raise SqlError("54023", f"cannot pass more than {ARGUMENTS_MAX} arguments to a function", position=position)
+
+    # Bind the arguments. Those of WITHIN GROUP count toward the signature too.
     sets_before = len(query.set_returning)
     arguments, argument_names = bind_arguments(query, node.given_arguments() if node.shown_casts else node.arguments)
     if not argument_names:
@@ -85,6 +87,8 @@ def bind_any_call(
         arguments = [item for item in arguments if item.type != oids.VOID or not isinstance(item, logical.ParameterRef)]
     sort_arguments = [bind(query, item.expression) for item in node.within_group]
     given = [item.type for item in (*arguments, *sort_arguments)]
+
+    # Find the candidates. A call in a stored definition already has the OID of its function.
     if named_by is not None:
         name = named_by(given)
     names: Sequence[str] = node.names if named_by is None else ["pg_catalog", name]
@@ -93,6 +97,8 @@ def bind_any_call(
     else:  # An overload that was added later must not take the call over.
         is_type = is_user_type(node.oid) or binding.catalog.relation_of_type(node.oid) is not None
         procs = [] if is_type else [function_by_oid(binding.catalog, node.oid)]
+
+    # As in PostgreSQL, `type(x)` is a cast unless a function takes exactly the type of x.
     is_plain = not (node.within_group or node.star or node.distinct or node.order_by or node.filter or node.over)
     if is_plain and not (argument_names or node.variadic) and len(given) == 1 and names is node.names:
         is_exact = any(_takes_exactly(proc, given[0]) or proc.oid == node.oid for proc in procs)
@@ -100,6 +106,8 @@ def bind_any_call(
         if as_cast is not None:
             _note_cast_call(binding, position, as_cast.type)
             return as_cast
+
+    # Without an ordinary function, the call can still be `field(row)`, or the constructor of a user-defined type.
     candidate = find_function(binding, names, given, argument_names, node.variadic, position, procs)
     if candidate is None or is_user_type(candidate.proc.oid):
         if candidate is not None:
@@ -112,6 +120,8 @@ def bind_any_call(
         if is_plain and not argument_names and (made := construct(binding, names, arguments, node.variadic, position)):
             return made
         raise missing_function(binding, node.names, given, argument_names, position)
+
+    # The function's kind decides which clauses the call may have, and which node it becomes.
     proc = candidate.proc
     binding.use_function(proc)
     if proc.kind == "p":

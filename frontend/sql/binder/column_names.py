@@ -28,12 +28,14 @@ def _name(node: ast.Expression, subqueries: dict[int, str]) -> tuple[str, int]:
             return (name, 2) if name is not None else _name(operand, subqueries)
         case ast.Subscript(operand=operand) | ast.Collate(operand=operand):
             return _name(operand, subqueries)
+        # The cases are of two sorts. A cast or CASE has only a weak name, which yields to a real one from inside.
         case ast.Cast(operand=operand, type=type_name):
             name, strength = _name(operand, subqueries)
             return (name, strength) if strength > 1 else (type_name.names[-1], 1)
         case ast.Case(default=default):
             name, strength = _name(default, subqueries) if default is not None else ("", 0)
             return (name, strength) if strength > 1 else ("case", 1)
+        # The others are named after their column, function or keyword, or pass on the name of their operand.
         case ast.SubqueryExpression(kind="scalar"):
             return subqueries.get(id(node), NO_NAME), 2
         case ast.SubqueryExpression(kind=kind) | ast.MinMax(kind=kind) | ast.JsonConstructor(kind=kind):

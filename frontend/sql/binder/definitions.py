@@ -134,17 +134,20 @@ def value_column(catalog: Catalog, type_oid: int) -> Column:
 
 
 def _current(catalog: Catalog, reference: Reference) -> Hashable:
+    """Return what a reference stands for in this catalog: the current names or text. None means that it is gone."""
     objects = catalog.objects
     match reference:
-        case ColumnReference(oid=0):
+        case ColumnReference(oid=0):  # A whole row, which has no name of its own.
             return ""
         case ColumnReference(oid=oid, number=number):
             found = attributes_of(objects.get(oid))[number - 1 : number]
             return (objects[oid].name, found[0].name) if found and not found[0].dropped else None
+        # FROM items and rows depend on whole lists of columns. A list without an owner cannot change.
         case ItemReference(row=ColumnList(oid=oid)):
             return (live_columns(objects.get(oid)),)
         case ItemReference(lists=lists):
             return tuple([live_columns(objects.get(each.oid)) if each.oid else each.columns for each in lists])
+        # Objects have a schema and a name. A built-in function has no record, and always exists.
         case ObjectReference(kind="function", oid=oid):
             exists = oid in objects or not is_routine(oid)
             return written_name(catalog, function_by_oid(catalog, oid)) if exists else None
@@ -160,8 +163,10 @@ def _current(catalog: Catalog, reference: Reference) -> Hashable:
             table = objects.get(oid)
             constraints = table.constraints if isinstance(table, Table) else ()
             return next((each.name for each in constraints if each.oid == constraint), None)
+        # The cast is not named in the text, so only the existence of its function matters.
         case CastReference(function=oid):
             return "" if oid in objects or not is_routine(oid) else None
+        # A literal, such as an enum label, is printed again from its value.
         case ValueReference(type=type_oid, value=value):
             try:
                 if isinstance(value, str):
@@ -208,6 +213,8 @@ class _Renaming:
         return [node for node in self.nodes if isinstance(node, kinds)]
 
     def apply(self, references: Sequence[tuple[Reference, Any]]) -> None:
+        """Rewrite the tree with the current names. `references` pairs each reference with the result of `_current`."""
+        # First note what the renames could disturb, while the tree still has the old names.
         unnamed = [(node, label(node.expression, {})) for node in self.of(ast.Target) if not node.alias]
         columns = [(each, now) for each, now in references if isinstance(each, ColumnReference)]
         self.whole_rows = [self.at(each.position, ast.ColumnReference) for each, _ in columns if not each.oid]
@@ -215,6 +222,8 @@ class _Renaming:
         changed = [(each, now) for each, now in items if now != tuple([one.columns for one in each.lists])]
         aliased = self._alias_columns(changed, [each for each, _ in columns if each.oid]) if changed else set()
         column_names = {name for _, now in items for listed in now for _, name in listed}
+
+        # `bare` has the unqualified column names that will change. A new name could be captured by another table.
         own: dict[str, str] = {}
         outer = [(self.at(each.position, _COLUMN_NODES), now) for each, now in columns if each.oid and not each.item]
         bare = [
@@ -222,6 +231,8 @@ class _Renaming:
             for node, (table, name) in outer
             if isinstance(node, ast.ColumnReference) and len(node.names) == 1 and node.names != [name]
         ]
+
+        # Rename the objects and columns. The definition's own table or routine (`own`) is renamed in the qualifiers.
         for reference, now in references:
             if isinstance(reference, ObjectReference) and reference.kind == "row":
                 own[reference.name] = now[0]
@@ -229,6 +240,9 @@ class _Renaming:
             elif not isinstance(reference, ColumnReference) or (reference.oid and reference.item not in aliased):
                 self._rename(reference, now)
         self._rename_ranges({old: new for old, new in own.items() if old != new})
+
+        # Keep the meaning: qualify those names, distinguish a whole row from a column that now has its name, and give
+        # an alias to each output column whose default name has changed.
         for node, table in bare:
             self._qualify(node, table, {id(each) for each, _ in outer})
         for node in self.whole_rows:
@@ -406,6 +420,7 @@ class _Renaming:
         Args:
             forced: The old and new name of the definition's own table or routine, which cannot have an alias.
         """
+        # Collect the names that refer to FROM items: qualifiers, whole rows, and FOR UPDATE OF.
         qualified = [
             (node.names, len(_qualifier(node)) - 1) for node in self.of(ast.ColumnReference) if _qualifier(node)
         ]
@@ -413,6 +428,8 @@ class _Renaming:
         locked = [name for clause in self.of(ast.Locking) for name in clause.relations]
         needed = {names[0] for names, place in qualified if not place} | {each.name for each in locked}
         used = needed | {name for _, name in self.ranges}
+
+        # Choose the new names. An item follows its relation if the name is free and all items of the old name agree.
         mapping = dict(forced)
         mapping.update({new: unused_name(new, used) for new in forced.values() if new in used})
         used.update(forced.values())
@@ -422,6 +439,8 @@ class _Renaming:
             if not isinstance(item, ast.FunctionItem) and new not in used and old not in mapping and new and is_alone:
                 mapping[old] = new
                 used.add(new)
+
+        # An item whose name now differs from its relation's needs an alias, which also replaces `schema.table`.
         for item, old in self.ranges:
             name, own = mapping.get(old, old), _own_name(item)
             if own is None or (name != own and (isinstance(item, ast.FunctionItem) or old in needed or own in used)):
@@ -430,6 +449,7 @@ class _Renaming:
             for names, place in qualified if relation is not None else ():
                 if place and names[place - 1 : place + 1] == [relation.schema, old]:
                     names[: place + 1] = [old] if item.alias else [relation.schema, relation.name]
+
         for names, _ in qualified:
             if len(names) <= 2 or names[0] in forced:
                 names[0] = mapping.get(names[0], names[0])

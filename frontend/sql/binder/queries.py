@@ -259,7 +259,7 @@ class SelectBody(Body):
         """Bind the DISTINCT ON expressions. For a plain DISTINCT, check its rules and return []."""
         query = self.query
         assert self.node.distinct is not None
-        if not self.node.distinct:
+        if not self.node.distinct:  # Plain DISTINCT compares all output columns, and can sort by nothing else.
             self.resolve_unknowns()
             for target in self.targets:
                 require_equality(query.binding, target.expression.type, target.position)
@@ -271,6 +271,8 @@ class SelectBody(Body):
                         position=item.key.expression.position,
                     )
             return []
+
+        # Bind the expressions without repeats. One that ORDER BY also has must be the very same, to share its column.
         found: list[tuple[int | None, logical.Expression]] = []
         places: list[int] = []
         for node in self.node.distinct:
@@ -282,6 +284,8 @@ class SelectBody(Body):
             if not any(value == known for _, known in found):
                 found.append((place, value))
                 places.append(node.position)
+
+        # They must lead ORDER BY, in any order. ORDER BY may omit some only if it has no other key (`skipped`).
         wanted = [value for _, value in found]
         matched: list[logical.Expression] = []
         skipped: logical.Expression | None = None

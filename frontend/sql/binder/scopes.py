@@ -595,6 +595,8 @@ def system_column(item: NamespaceItem, name: str, position: int) -> logical.Expr
         raise SqlError("42P10", message, position=position)
     if item.source is not None and item.source.privileges is not None:
         item.source.privileges.select(SYSTEM_COLUMNS[name][0])
+
+    # A stored table. Its scan supplies the column, except where the row is one that the statement writes.
     if name == "tableoid" and item.source is not None and item.source.written_partition is not None:
         return replace(item.source.written_partition, position=position)
     if isinstance(item.source, TableSource):
@@ -608,10 +610,14 @@ def system_column(item: NamespaceItem, name: str, position: int) -> logical.Expr
         if name == "tableoid":
             return logical.Constant(type=oids.OID, value=item.source.table.oid, position=position)
         raise not_written_yet(name, position)
+
+    # A system catalog has them too, but its rows have no address.
     if isinstance(item.source, VirtualSource) and item.source.relation.is_table:
         if name == "ctid":
             raise unsupported("system column ctid of a system catalog or a sequence", position=position)
         return reference(item.source.use(SYSTEM_COLUMNS[name][0]), position)
+
+    # A row that is not read from a table, as in RETURNING or a constraint, has only what is known without storage.
     if name == "tableoid" and item.relation_oid and isinstance(item.source, RowSource):
         if item.source.query.kind in ("CHECK", "GENERATED AS"):  # A copy or a dump would keep this table's OID.
             raise unsupported("tableoid in a CHECK constraint or a generated column", position=position)

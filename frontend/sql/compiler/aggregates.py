@@ -350,6 +350,10 @@ def _grouped(
     used: Needed,
     consume: Consume,
 ) -> None:
+    """Emit a hash aggregation, with one dictionary per grouping set.
+
+    A group is a list: the values of all keys, the state of each call, and the result of each GROUPING().
+    """
     function, module = pipe.function, pipe.module
     key_count = len(node.keys)
     chosen = node.grouping_sets if node.grouping_sets is not None else (tuple(range(key_count)),)
@@ -360,6 +364,7 @@ def _grouped(
             group if len(chosen) == 1 else module.fresh("g"),
             keys,
             [
+                # GROUPING() has a 1 bit for each key that the set omits.
                 sum(1 << (len(bits) - 1 - at) for at, key in enumerate(bits) if key not in keys)
                 for bits in node.groupings
             ],
@@ -377,6 +382,7 @@ def _grouped(
         function.line(f"{each.groups} = {{{only}}}")
 
     def give_complete(keys: Sequence[Binding], ordered: Sequence[int]) -> None:
+        # Ordered input: when the ordered keys change, the groups so far are complete and can be passed on.
         parts = [(keys[place].code, node.keys[place].type, keys[place].nullable) for place in ordered]
         name = _named(pipe, row_key_code(pipe, parts), "y")
         with function.block(f"if {name} != {last}:"):
@@ -398,6 +404,7 @@ def _grouped(
             call.step(f"{group}[{place}]", inner, loop)
         pipe.expressions.known.clear()
 
+    # The first loop fills the dictionaries, which move to disk if they exceed work_mem.
     has_objects = any(call.inline is None for _, call in calls)
     spill_groups = grouping.spill_groups if has_objects else spilling.spill_table
     spills = [pipe.spilled(spill_groups, each.groups) for each in sets]
@@ -408,6 +415,8 @@ def _grouped(
         pipe.produce_all(rows, scope, used, update)
     if instrument := pipe.plans.instrument_of(pipe, node):
         function.line(f"{instrument}.record_hash_table({sets[0].groups}, {sets[0].newest})")
+
+    # The second passes on the groups, one grouping set after the other.
     source = ", ".join([f"{each.groups}.values()" for each in sets])
     if len(sets) > 1:
         source = f"{module.bind(chain, 'chain')}({source})"

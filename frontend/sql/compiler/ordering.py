@@ -82,10 +82,13 @@ def produce_sort(
     order.has_short_keys = all(is_short(key.expression.type) for key in node.keys)
     bare = False
     function.line(f"{rows} = []")
+
+    # If the input is sorted by the leading keys, reading can stop once enough rows have passed and those keys change.
     stop = stops = ""
     if bound is not None and isinstance(node, PresortedSort):
         stop, stops = module.bind(type("Stop", (Exception,), {}), "Stop"), module.fresh("seen")
         function.line(f"{stops} = 0; {stops}_key = None")
+    # A top-N sort lets the list grow to twice the bound, trims it, and from then on drops rows beyond `worst`.
     if bound is not None:
         worst = module.fresh("worst")
         by_document = node.keys[0].expression.type == oids.JSONB and _has_document_cutoff(node.keys)
@@ -99,6 +102,7 @@ def produce_sort(
         order.reverse = reverse
         code, places, _ = pipe.pack(inner, wanted)
         layout.update(places)
+        # A full sort keeps (key, row) pairs. If the key is just a field of the row, the bare row suffices.
         if bound is None:
             if code.isidentifier() and key.startswith(f"{code}[") and key[len(code) + 1 : -1].isdigit():
                 bare, order.key = True, itemgetter(int(key[len(code) + 1 : -1]))
@@ -106,6 +110,8 @@ def produce_sort(
             else:
                 function.line(f"{rows}.append(({key}, {code}))")
             return
+
+        # A jsonb key is expensive, so the document is first compared with that of the cutoff.
         document = pipe.stored(node.keys[0].expression, inner).code if by_document else ""
         with function.only_if(document and _may_precede(pipe, node.keys[0], document, f"{worst}_document")):
             name = function.local(key, "y")
@@ -118,6 +124,7 @@ def produce_sort(
                     if document:
                         function.line(f"if {rows}: {worst}_document = {rows}[-1][2]")
 
+    # Emit the input with `keep` as its consumer. With remote storage, the storage nodes can apply the bound too.
     if stop:
         pipe.row_goal = bound
     elif bound is not None and module.is_remote:
@@ -131,6 +138,8 @@ def produce_sort(
         function.line(f"except {stop}: pass")
     if instrument := pipe.plans.instrument_of(pipe, node):
         function.line(f"{instrument}.record_sort({rows}, {'False' if bound is None else f'{worst} is not None'})")
+
+    # Sort what was kept, and pass it on.
     call = f"{module.bind(sorting.sort_rows, 'sort_rows')}({rows}, {module.bind(order, 'order')})"
     function.line(f"{rows} = {pipe.call(call)}")
     item = row if bare else module.fresh("q")

@@ -113,11 +113,14 @@ def produce_one_row(pipe: Pipeline, node: logical.OneRow, scope: Scope, needed: 
 def produce_values(pipe: Pipeline, node: logical.Values, scope: Scope, needed: Needed, consume: Consume) -> None:
     """Emit VALUES as a loop over tuples, or as straight-line code for a single row."""
     function, module = pipe.function, pipe.module
+    # A volatile column is evaluated even if nothing reads it.
     wanted = [
         (place, column)
         for place, column in enumerate(node.columns)
         if column.id in needed or walk.is_volatile(tuple([row[place] for row in node.rows]))
     ]
+
+    # Three special forms: a template for rows of parameters, one row, and rows that must not be evaluated early.
     if node.repeated:
         _produce_repeated(pipe, node, scope, wanted, consume)
         return
@@ -127,6 +130,8 @@ def produce_values(pipe: Pipeline, node: logical.Values, scope: Scope, needed: N
     if walk.is_volatile(node) and _shows_early_calls(pipe, node):
         _produce_one_by_one(pipe, node, scope, wanted, consume)
         return
+
+    # Otherwise all rows go into a list. Constant rows are built now, and shared by all executions.
     row = module.fresh("r")
     nullable = [False] * len(wanted)
     if all(isinstance(item, logical.Constant) for line in node.rows for item in line):
@@ -385,11 +390,13 @@ def produce_project_set(
     calls_routine = any(is_routine(call.proc_oid) for call in calls)
 
     def expand(inner: Scope) -> None:
+        # Sort the columns into sets, volatile values, and other values, which are computed once per input row.
         found = {identity: binding for identity, binding in inner.items() if identity not in mine}
         sets: list[tuple[int, str]] = []
         volatile: dict[int, logical.Expression] = {}
         for column, expression in zip(node.columns, node.expressions, strict=True):
             if isinstance(expression, logical.SetReturningCall) and is_routine(expression.proc_oid):
+                # A routine yields its rows on demand, and must be closed if the loop ends early.
                 codes = [pipe.code(argument, inner) for argument in expression.arguments]
                 rows = pipe.expressions.routine_call("rows_on_demand", expression, codes)
                 sets.append((column.id, f"{stack}.enter_context({module.bind(closing, 'closing')}({rows}))"))
@@ -403,6 +410,8 @@ def produce_project_set(
                 volatile[column.id] = expression
             elif column.id in needed:
                 found[column.id] = pipe.stored(expression, inner)
+
+        # As in PostgreSQL, several sets advance together, and the shorter ones are padded with NULLs.
         row = module.fresh("r")
         if len(sets) == 1:
             found[sets[0][0]] = Binding(row, True)
@@ -419,6 +428,7 @@ def produce_project_set(
             else:
                 blocks.enter_context(function.loop(row, source))
             consume(found | {identity: pipe.stored(each, inner) for identity, each in volatile.items()})
+        # PostgreSQL evaluates the volatile values once more, in the round that finds the sets exhausted.
         for each in volatile.values():
             function.line(pipe.code(each, inner))
 

@@ -164,6 +164,7 @@ class Triggers:
         self.relation = self.table.view if isinstance(self.table, logical.ViewTarget) else self.table
         self.generated = [number - 1 for number, _ in target.generated]
         updated = with_generated(target, assigned)
+
         own = [
             each for each in target.triggers if operation in each.trigger.operations and each.trigger.enabled in modes
         ]
@@ -174,6 +175,8 @@ class Triggers:
         readers = [each.trigger for each in (*own, *of_leaves) if operation in each.trigger.operations]
         self.keeps_old = target.routed_from is None and any(each.old_table for each in readers)
         self.keeps_new = target.routed_from is None and any(each.new_table for each in readers)
+
+        # Sort the triggers by when they fire. One with UPDATE OF fires only if one of its columns is assigned.
         self.before_statement: list[_Compiled] = []
         self.before_row: list[_Compiled] = []
         self.before_checks: list[_Compiled] = []
@@ -188,12 +191,16 @@ class Triggers:
                     updated,
                 )  # fmt: skip
                 self._list_for(trigger).append(_Compiled(trigger, data, _compile_condition(bound)))
+
         self._functions = {oid for each in (*own, *of_leaves) for oid in each.functions}
         self.is_empty = not (own or of_leaves)
         self._tables = [] if self.is_empty else [self.table, *[leaf.table for leaf in target.leaves if leaf.triggers]]
         self.has_before_row = bool(self.before_row) or any(each.trigger.timing == "BEFORE" for each in of_leaves)
         self._modes = modes
         self._of_leaves: dict[tuple[Leaf, Operation], Triggers] = {}
+
+        # A BEFORE ROW trigger can change any column. It must also see the row's final version, so the row is locked
+        # before it runs. Only one session can reach a temporary table.
         live = [column.number for column in self.table.columns if not column.dropped]
         self.changed = frozenset(live) if self.has_before_row else assigned
         self.lock_strength = 0

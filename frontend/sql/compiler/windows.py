@@ -34,11 +34,13 @@ def produce_window(pipe: Pipeline, node: logical.Window, scope: Scope, needed: N
     function, module = pipe.function, pipe.module
     input_ids = produced_columns(node.input)
     wanted = needed & input_ids
+    # A volatile call runs even if nothing reads its result.
     calls = list(zip(node.columns[len(node.columns) - len(node.calls) :], node.calls, strict=True))
     calls = [(column, call) for column, call in calls if column.id in needed or walk.is_volatile(call)]
     arguments: list[logical.Expression] = []
     plans: list[WindowCallPlan] = []
 
+    # The calls share one tuple of arguments per row, in which equal expressions appear once unless they are volatile.
     def position(expression: logical.Expression) -> int:
         if expression not in arguments or walk.is_volatile(expression):
             arguments.append(expression)
@@ -49,6 +51,8 @@ def produce_window(pipe: Pipeline, node: logical.Window, scope: Scope, needed: N
         places = () if call.star else tuple([position(argument) for argument in call.arguments])
         condition = position(call.filter) if call.filter is not None else -1
         plans.append(_call_plan(call, node.frame, places, condition))
+
+    # First gather all input rows, in the form that `windows.compute` takes.
     rows, layout = module.fresh("rows"), dict[int, tuple[int, bool]]()
     window_order = SortOrder(itemgetter(1))
     function.line(f"{rows} = []")
@@ -76,6 +80,8 @@ def produce_window(pipe: Pipeline, node: logical.Window, scope: Scope, needed: N
         spill = pipe.spilled(spill_rows, rows)
     with function.spill_when_large(rows, f"{rows}[-1]", spill):
         pipe.produce(node.input, scope, used, gather)
+
+    # A RANGE frame with an offset needs functions that add it to the ORDER BY value, and subtract it.
     frame = node.frame
     subtract = add = None
     if ranged and node.order_by[0].expression.type in _BOUNDED:
@@ -92,6 +98,8 @@ def produce_window(pipe: Pipeline, node: logical.Window, scope: Scope, needed: N
         order_key=sort_key(node.order_by[0].expression.type) if node.order_by else None,
         descending=bool(node.order_by) and node.order_by[0].descending,
     )
+
+    # Then compute the results, and pass on each row with its own.
     offsets = [pipe.code(offset, scope) if offset is not None else "None" for offset in (frame.start[1], frame.end[1])]
     compute = module.bind(windows.compute, "windows")
     call_code = f"{compute}({module.bind(plan, 'window')}, state, {rows}, {offsets[0]}, {offsets[1]})"

@@ -45,12 +45,13 @@ _IRREGULAR: dict[type[ast.Statement], str] = {
 
 def command_name(node: ast.Statement) -> str:
     """Return PostgreSQL's name for a utility statement, such as "ALTER TABLE"."""
+    # These nodes serve several commands, so the name depends on their contents.
     match node:
         case ast.UnsupportedStatement():
             return node.name
         case ast.Drop():
             return f"DROP {node.kind.upper()}"
-        case ast.Rename(kind="column" | "constraint"):
+        case ast.Rename(kind="column" | "constraint"):  # Renaming a part is a form of ALTER for its relation.
             return f"ALTER {node.relation_kind.upper()}"
         case ast.AlterTable() | ast.SetSchema() | ast.SetOwner() | ast.Rename() | ast.AlterRoutine():
             return f"ALTER {node.kind.upper()}"
@@ -62,6 +63,8 @@ def command_name(node: ast.Statement) -> str:
             return ("GRANT" if node.grant else "REVOKE") + (" ROLE" if isinstance(node, ast.GrantRole) else "")
         case ast.IamGrant():
             return "AWS IAM GRANT" if node.grant else "AWS IAM REVOKE"
+
+    # Any other class is named after its command: CreateIndex is CREATE INDEX.
     spelled = "".join(" " + letter if letter.isupper() else letter for letter in type(node).__name__)
     return _IRREGULAR.get(type(node)) or spelled.strip().upper()
 

@@ -375,6 +375,7 @@ class Removal:
     def _dependents(self, item: DropTarget) -> Iterator[DropTarget]:
         """Yield the objects that depend on `item` and are not part of it."""
         objects = self.catalog.objects
+        # Triggers depend on their function, and on the columns of UPDATE OF and WHEN.
         if item.kind in ("member", "function"):
             function = item.oid if item.kind == "member" else item.part
             yield from self._triggers(item, lambda _, trigger: trigger.function == function)
@@ -383,15 +384,20 @@ class Removal:
             ]
         elif item.kind == "column":
             yield from self._triggers(item, lambda oid, each: oid == item.oid and item.part in each.columns_used)
+
         if item.kind in ("member", "extension"):
             yield from self._text_search_users(objects[item.oid])
         yield from self._routine_dependencies(item)
         yield from self._cast_dependencies(item)
+
+        # Stored definitions that name the object, such as defaults, checks and view queries.
         if item.kind in ("relation", "schema", "type", "member", "extension"):
             yield from users_of(self.catalog, item.oid)
         elif item.kind in ("column", "attribute"):  # The table's own indexes and constraints are parts of the column.
             users = users_of(self.catalog, (item.oid, item.part))
             yield from [each for each in users if item.oid not in (each.oid, getattr(objects[each.oid], "table", 0))]
+
+        # The remaining dependencies are fields of the catalog records.
         match item.kind:
             case "schema":
                 for other in self._mentioning(item):
@@ -412,53 +418,70 @@ class Removal:
                     if class_oid == item.part:
                         yield DropTarget("relation", index)
             case "relation":
-                relation = objects[item.oid]
-                for other in self._mentioning(item):
-                    if isinstance(other, AnyView) and item.oid in other.depends_on:
-                        yield DropTarget("relation", other.oid)
-                    elif isinstance(other, Table) and other.oid != item.oid:
-                        for policy in other.policies:
-                            if item.oid in policy.depends_on:
-                                yield DropTarget("policy", other.oid, policy.oid)
-                if isinstance(relation, Table):
-                    yield from [DropTarget("relation", child) for child in relation.children]
-                    for referencing, constraint in references_to(self.catalog, relation):
-                        if referencing.oid != item.oid:
-                            yield DropTarget("constraint", referencing.oid, constraint.oid)
-                if isinstance(relation, Table | View):
-                    yield from self._row_type_users(relation)
-                if isinstance(relation, Index):
-                    yield from self._foreign_keys_on(self.catalog.table(relation.table), relation.oid)
-            case "constraint":
+                yield from self._relation_dependents(item)
+            case "constraint":  # A view may select ungrouped columns because it groups by this primary key.
                 for other in self._mentioning(item):
                     if isinstance(other, AnyView) and item.part in other.grouped_keys:
                         yield DropTarget("relation", other.oid)
             case "column":
-                table = objects[item.oid]
-                for other in self._mentioning(item):
-                    if isinstance(other, AnyView) and (item.oid, item.part) in other.column_uses:
-                        yield DropTarget("relation", other.oid)
-                    elif isinstance(other, Table):
-                        for policy in other.policies:
-                            if (item.oid, item.part) in policy.column_uses:
-                                yield DropTarget("policy", other.oid, policy.oid)
-                if isinstance(table, Table):
-                    yield from self._publication_entries(table, item.part)
-                    for constraint in table.constraints:
-                        parts = self.catalog.index(constraint.index).key if constraint.kind == "x" else ()
-                        if parts and item.part in set(constraint.columns) - {part.number for part in parts}:
-                            yield DropTarget("constraint", table.oid, constraint.oid)
-                    if item.part in partition_keys.key_columns(self.environment, table):
-                        yield DropTarget("relation", table.oid)
-                    for oid in table.referenced_by:
-                        for constraint in self.catalog.table(oid).constraints:
-                            if constraint.foreign_table == table.oid and item.part in constraint.foreign_columns:
-                                yield DropTarget("constraint", oid, constraint.oid)
-                    for column in table.columns:
-                        if column.generated and column.number != item.part and not column.dropped:
-                            text = column.default or ""
-                            if item.part in expressions.columns_of_text(self.environment, text, table):
-                                yield DropTarget("column", table.oid, column.number)
+                yield from self._column_dependents(item)
+
+    def _relation_dependents(self, item: DropTarget) -> Iterator[DropTarget]:
+        """Yield the views and policies that read a relation, its children, and the foreign keys that need it."""
+        relation = self.catalog.objects[item.oid]
+        for other in self._mentioning(item):
+            if isinstance(other, AnyView) and item.oid in other.depends_on:
+                yield DropTarget("relation", other.oid)
+            elif isinstance(other, Table) and other.oid != item.oid:
+                for policy in other.policies:
+                    if item.oid in policy.depends_on:
+                        yield DropTarget("policy", other.oid, policy.oid)
+
+        # Unlike a partition, an inheritance child is not a part of its parent. A self-reference is a part.
+        if isinstance(relation, Table):
+            yield from [DropTarget("relation", child) for child in relation.children]
+            for referencing, constraint in references_to(self.catalog, relation):
+                if referencing.oid != item.oid:
+                    yield DropTarget("constraint", referencing.oid, constraint.oid)
+        if isinstance(relation, Table | View):
+            yield from self._row_type_users(relation)
+        if isinstance(relation, Index):  # A foreign key needs the unique index that it looks its parents up in.
+            yield from self._foreign_keys_on(self.catalog.table(relation.table), relation.oid)
+
+    def _column_dependents(self, item: DropTarget) -> Iterator[DropTarget]:
+        """Yield the views and policies that read a column, and what else needs it without being a part of it."""
+        table = self.catalog.objects[item.oid]
+        for other in self._mentioning(item):
+            if isinstance(other, AnyView) and (item.oid, item.part) in other.column_uses:
+                yield DropTarget("relation", other.oid)
+            elif isinstance(other, Table):
+                for policy in other.policies:
+                    if (item.oid, item.part) in policy.column_uses:
+                        yield DropTarget("policy", other.oid, policy.oid)
+        if not isinstance(table, Table):
+            return
+        yield from self._publication_entries(table, item.part)
+
+        # An exclusion constraint is a dependent if it uses the column other than as a plain key.
+        for constraint in table.constraints:
+            parts = self.catalog.index(constraint.index).key if constraint.kind == "x" else ()
+            if parts and item.part in set(constraint.columns) - {part.number for part in parts}:
+                yield DropTarget("constraint", table.oid, constraint.oid)
+
+        # A partition key cannot be dropped without its table.
+        if item.part in partition_keys.key_columns(self.environment, table):
+            yield DropTarget("relation", table.oid)
+
+        # Foreign keys that reference the column, and generated columns that are computed from it.
+        for oid in table.referenced_by:
+            for constraint in self.catalog.table(oid).constraints:
+                if constraint.foreign_table == table.oid and item.part in constraint.foreign_columns:
+                    yield DropTarget("constraint", oid, constraint.oid)
+        for column in table.columns:
+            if column.generated and column.number != item.part and not column.dropped:
+                text = column.default or ""
+                if item.part in expressions.columns_of_text(self.environment, text, table):
+                    yield DropTarget("column", table.oid, column.number)
 
     def _mentioning(self, item: DropTarget) -> list[CatalogObject]:
         """Return the objects that can depend on `item`."""

@@ -98,15 +98,18 @@ def _commands(
     touched: list[int],
     added: list[Address],
 ) -> Iterator[Command]:
+    """Yield the rows of pg_event_trigger_ddl_commands() for a statement."""
     tag, catalog = event_tag(node), environment.draft.catalog
     changed = [*filter(None, map(catalog.objects.get, touched))]
     targets: list[Address | str | None]
     if isinstance(named := report.named, SqlError):
         raise named
+
+    # A target is an object's address, or only the name of a kind where PostgreSQL reports no single object.
     match node:
-        case ast.Drop():
+        case ast.Drop():  # Dropped objects have a report of their own.
             return
-        case ast.DropOwned():
+        case ast.DropOwned():  # PostgreSQL runs a REVOKE for each object whose ACL names the role.
             revoked = [each for each in changed if each.acl != before.objects[each.oid].acl]
             tag, targets = (
                 "REVOKE",
@@ -130,6 +133,7 @@ def _commands(
             targets = [address_of(catalog.extensions[node.name])] if changed else []
         case ast.AlterPublication() if node.action != "options":
             targets = [*added]
+        # The subject is the first new object. A table's sequences may precede it.
         case _ if tag.startswith(("CREATE", "SELECT")):
             made = [each for each in changed if each.oid not in before.objects and each is not catalog.temporary_schema]
             targets = [
@@ -137,6 +141,7 @@ def _commands(
             ]
         case _:
             targets = [named]
+
     commands = [Command(tag, target) for target in targets if target]
     if commands and isinstance(node, ast.CreateTable | ast.AlterTable):
         yield from _with_implied(node, commands[0], before, changed)
@@ -187,10 +192,14 @@ def _named(environment: DdlEnvironment, node: ast.Statement, tag: str) -> Addres
     catalog = environment.draft.catalog
     kind: str = getattr(node, "kind", "") or tag.removeprefix("ALTER ").lower()
     parts: list[str] = getattr(node, "names", None) or [getattr(node, "name", "")]
+
+    # Many nodes have a `relation`. The subject is that relation, unless a part of it is renamed.
     if (name := getattr(node, "relation", None)) is not None:
         if (relation := names.find_relation(environment, name)) and isinstance(node, ast.Rename) and kind in _PARTS:
             return _part(catalog, relation, kind, node.object or "")
         return None if relation is None else address_of(relation)
+
+    # These objects are not found by a plain name: they have a number or a signature, or are parts of another object.
     match node:
         case _ if kind == "large object":
             return LARGE_OBJECT_CLASS_OID, names.find_large_object(environment, parts[0]).oid, 0
@@ -209,6 +218,8 @@ def _named(environment: DdlEnvironment, node: ast.Statement, tag: str) -> Addres
             return _part(catalog, _holder(environment, parts, "column"), "column", action.name)
         case ast.AlterComposite():
             return CLASS_OID, find_relation_oid(parts, environment.context) or 0, 0
+
+    # Any other kind of object has its own lookup.
     implementation = KINDS.get(kind)
     if not isinstance(implementation, RecordKind):
         return None

@@ -313,6 +313,7 @@ class Search:
 
     def __call__(self, reader: Reader, operands: Sequence[Any]) -> Iterator[list[bytes]]:
         """Yield the row key suffixes of the candidates in chunks. Empty chunks serve as yield points."""
+        # A matching row is in every list. Without any list, every row is a candidate.
         lists: list[_List | _WindowList] = []
         for (part, want), operand in zip(self._wants, operands, strict=True):
             if operand is None:
@@ -325,6 +326,8 @@ class Search:
         if not lists:
             yield from self._everything(reader)
             return
+
+        # Read the lists in turns until the shortest ends, so that a frequent item costs no more than a rare one.
         while not any(one.done for one in lists):
             for one in lists:
                 one.read()
@@ -334,6 +337,8 @@ class Search:
         best = min([one for one in lists if one.done], key=lambda one: len(one.found))
         candidates = best.found
         rest = [one for one in lists if one is not best]
+
+        # Intersecting with the other lists pays only while it is cheaper than fetching and rechecking the candidates.
         budget = len(candidates) * self._row_entries
         while rest and budget > 0:
             budget -= CHUNK_ENTRIES
@@ -344,6 +349,8 @@ class Search:
             if one.done:
                 candidates &= one.found
                 rest.pop(0)
+
+        # `Complete` tells the caller that every list was applied.
         ordered = sorted(candidates)
         for place in range(0, len(ordered), CHUNK_ENTRIES):
             yield (list if rest else Complete)(ordered[place : place + CHUNK_ENTRIES])

@@ -278,12 +278,15 @@ class _Overlaps:
 
 
 def _aggregate(plan: WindowPlan, call: WindowCallPlan, keep: list[bool] | None, partition: WindowPartition) -> Yields:
+    """Return an aggregate's value over each row's frame. `keep` has the results of its FILTER, if any."""
     create, size, arguments = call.create, partition.size, partition.arguments
     assert create is not None
     taken: list[tuple[Any, ...]] = list(zip(*arguments, strict=True)) if arguments else [()] * size
     exclusion = plan.frame.exclusion
     values: list[Any] = []
     work = 0
+
+    # EXCLUDE makes a hole in the frame, which moves with the row, so each frame is aggregated from the start.
     if exclusion != "none":
         for row in range(size):
             accumulator = create()
@@ -297,6 +300,8 @@ def _aggregate(plan: WindowPlan, call: WindowCallPlan, keep: list[bool] | None, 
                 work = 0
                 yield EMPTY
         return values
+
+    # Otherwise the accumulator holds the rows from `low` to `high`, and is moved from each frame to the next.
     accumulator = create()
     removes = hasattr(accumulator, "remove")
     merges = hasattr(accumulator, "merge") and size > OVERLAP_ROWS_MIN and ENABLED.merged_frames
@@ -305,9 +310,11 @@ def _aggregate(plan: WindowPlan, call: WindowCallPlan, keep: list[bool] | None, 
     current: Any = None
     known = False
     for start, end in zip(partition.frame_start, partition.frame_end, strict=True):
-        if known and start == low and end == high:
+        if known and start == low and end == high:  # Peers often have the same frame.
             values.append(current)
             continue
+
+        # Rows leave the frame by a merge of partial results, by the inverse function below, or else by starting over.
         if overlaps is not None and low < start <= high - OVERLAP_ROWS_MIN and high <= end:
             accumulator, low = overlaps.accumulator(start, high), start
             work += 3
@@ -319,6 +326,7 @@ def _aggregate(plan: WindowPlan, call: WindowCallPlan, keep: list[bool] | None, 
                 break
             low += 1
             work += 1
+        # Rows that enter the frame are simply added.
         while high < end:
             if keep is None or keep[high]:
                 accumulator.add(*taken[high])

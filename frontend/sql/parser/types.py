@@ -74,11 +74,13 @@ class TypeParser(TokenStream, ABC):
         position = self.position
         if kind not in TYPE_KEYWORDS:
             return self.generic_type(position)
+
+        # The standard's names stand for types of pg_catalog, whatever the search path.
         self.advance()
         name = TypeName(["pg_catalog", kind], position=position)
         if kind in SIMPLE_TYPES:
             name.names[1] = SIMPLE_TYPES[kind]
-        elif kind == "float":
+        elif kind == "float":  # The precision is in bits, and only selects one of the two types.
             name.names[1] = "float8"
             if self.accept("("):
                 bits_position = self.position
@@ -92,7 +94,7 @@ class TypeParser(TokenStream, ABC):
                 if bits < 25:
                     name.names[1] = "float4"
         elif kind == "double":
-            if self.type != "precision":
+            if self.type != "precision":  # DOUBLE alone is an ordinary name.
                 self.move(self.index - 1)
                 return self.generic_type(position)
             self.advance()
@@ -104,6 +106,7 @@ class TypeParser(TokenStream, ABC):
             varying = self.accept("varying")
             name.names[1] = "varbit" if varying else "bit"
             name.modifiers = self.modifiers()
+            # BIT and CHAR without a length have length 1. The varying types have no limit.
             if not name.modifiers and not varying:
                 name.modifiers = [Constant("integer", "1")]
         elif kind in ("character", "char", "varchar", "national", "nchar"):
@@ -114,7 +117,7 @@ class TypeParser(TokenStream, ABC):
             name.modifiers = self._precision() or ([] if varying else [Constant("integer", "1")])
         elif kind == "interval":
             name.modifiers = self._precision()
-            if not name.modifiers:
+            if not name.modifiers:  # Either INTERVAL(p), or fields such as DAY TO SECOND(p).
                 name.interval_fields = self.interval_fields(name.modifiers)
         else:  # time, timestamp
             name.modifiers = self._precision()

@@ -515,6 +515,7 @@ class Estimates(SelectivityEstimator):
         return known[0]
 
     def _find_rows(self, node: logical.Plan) -> float:
+        """Estimate the number of rows that a logical or physical node returns."""
         if isinstance(node, logical.Scan):
             if isinstance(node.path, AccessPath):
                 return node.path.rows
@@ -525,6 +526,8 @@ class Estimates(SelectivityEstimator):
             return max(sum(map(self.statistics.rows, node.leaves)), 1.0)
         if isinstance(node, logical.Append):
             return sum(map(self.rows, node.arms)) * _share_of_arms(node)
+
+        # A filter above an index scan may repeat conditions that the path has counted (`known`).
         if isinstance(node, logical.Filter):
             path = node.input.path if isinstance(node.input, logical.Scan) else None
             known = path.conditions if isinstance(path, AccessPath) else ()
@@ -539,11 +542,14 @@ class Estimates(SelectivityEstimator):
                 rest = [part for part in conjuncts(node.condition) if part not in known]
                 return self.rows(node.input) * self.selectivity(conjunction(rest))
             return self.rows(node.input) * self.selectivity(node.condition)
+
         if isinstance(node, HashLookup):
             rows = self.rows(node.input)
             for key in node.keys:
                 rows /= self.distinct(key)
             return rows
+
+        # Sources without statistics have fixed guesses, unless they know their size.
         if isinstance(node, logical.Values):
             return float(len(node.rows)) if not node.repeated else REPEATED_ROWS
         if isinstance(node, logical.VirtualScan) and isinstance(node.path, VirtualPath) and node.path.key is not None:
@@ -556,6 +562,8 @@ class Estimates(SelectivityEstimator):
             return node.rows
         if isinstance(node, logical.CteScan):
             return self.cte_rows.get(node.cte, 1000.0)
+
+        # Nodes that change the number of their input's rows. Set operations are all estimated like UNION ALL.
         if isinstance(node, logical.Aggregate):
             return self._groups(node, node.keys) if node.keys else 1.0
         if isinstance(node, logical.Distinct):
@@ -570,6 +578,7 @@ class Estimates(SelectivityEstimator):
             return self._join_rows(node)
         if isinstance(node, logical.With):
             return self.rows(node.body)
+
         inputs = list(walk.inputs_of(node))
         return self.rows(inputs[0]) if inputs else 1.0
 
@@ -629,21 +638,23 @@ class Estimates(SelectivityEstimator):
         return known[0]
 
     def _find_cost(self, node: logical.Plan) -> Cost:
+        """Estimate a node's cost up to its first row (startup), and for all its rows (total)."""
         if isinstance(node, logical.Scan):
             if isinstance(node.path, AccessPath):
+                # A secondary index adds a lookup of each row.
                 per_row = ROW_COST if node.path.index is None and not node.path.arms else ENTRY_COST
                 return Cost(SEEK_COST, SEEK_COST * node.path.lookups + self.rows(node) * per_row)
             return Cost(SEEK_COST, SEEK_COST + self.rows(node) * ROW_COST)
         if isinstance(node, NestedLoop):
             return self._loop_cost(node)
-        if isinstance(node, HashJoin):
+        if isinstance(node, HashJoin):  # The whole right side is hashed before the first row.
             left, right = self.cost(node.left), self.cost(node.right)
             built = right.total + self.rows(node.right) * HASH_ROW_COST
             probed = self.rows(node.left) * PROBE_COST + self.rows(node) * OUTPUT_COST
             return Cost(built + left.startup, built + left.total + probed)
         if isinstance(node, logical.Filter):
             return self._filter_cost(node, self.cost(node.input))
-        if isinstance(node, logical.Append):
+        if isinstance(node, logical.Append):  # Run-time pruning leaves only a share of the arms.
             costs = [self.cost(arm) for arm in node.arms] or [Cost(0.0, 0.0)]
             selected = sum([cost.total for cost in costs]) * _share_of_arms(node)
             return Cost(min(costs[0].startup, selected), selected)
@@ -651,6 +662,9 @@ class Estimates(SelectivityEstimator):
             return Cost(0.0, LOOKUP_COST if node.path is not None else FUNCTION_ROWS * LOOP_COST)
         if isinstance(node, HashLookup):  # cost per lookup once the hash table is built
             return Cost(PROBE_COST, PROBE_COST + self.rows(node) * OUTPUT_COST)
+
+        # The remaining nodes add their own work to that of their inputs. A node that needs all its input first has that
+        # in its startup cost, and one that streams does not.
         inputs = [*map(self.cost, walk.inputs_of(node))]
         total = Cost(*map(sum, zip((0, 0), *inputs, strict=True)))
         if isinstance(node, logical.Sort):

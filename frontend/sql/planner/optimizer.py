@@ -779,6 +779,9 @@ class Planner(JoinPlanner):
     ) -> logical.Plan | None:
         """Plan a join that preserves the index order of its driving table, or return None."""
         used = frozenset().union(*[references(key.expression) for key in keys])
+
+        # A join keeps the order of its left side. An outer join cannot choose that side, except that a right join is a
+        # mirrored left join.
         if node.kind == "right" and not references(node.right) & produced_columns(node.left):
             node = replace(node, kind="left", left=node.right, right=node.left)
         if node.kind in ("left", "semi", "anti"):
@@ -792,6 +795,8 @@ class Planner(JoinPlanner):
             step = JoinStep(node.kind, left, node.right, conjuncts(node.condition), node.columns)
             joined = self.join(step, lateral, JoinGoal(part, ordered=True))
             return filtered(joined, self.expressions(tuple(conditions)))
+
+        # Among inner joins, the relation that has all the sort keys goes first, if it needs no other.
         if node.kind != "inner":
             return None
         relations, parts, fixed = flatten_inner_joins(node, conditions, self)

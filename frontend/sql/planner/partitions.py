@@ -53,10 +53,14 @@ def expanded(scan: logical.PartitionedScan, conditions: Sequence[logical.Express
     for condition in conditions:  # A condition that can fail must not overtake an earlier one, which may guard it.
         is_copied = _may_copy(condition) and (not above or is_leakproof(condition))
         (down if is_copied else above).append(condition)
+
+    # An inheritance parent has no partition key, and so nothing to prune.
     if not scan.keys:
         arms = tuple([filtered(partition_scan(scan, leaf), down) for leaf in scan.leaves])
         tables = tuple([leaf.oid for leaf in scan.leaves])
         return filtered(logical.Append(columns=scan.columns, arms=arms, tables=tables), above)
+
+    # Prune by the constants now.
     pruning = _Pruning(scan, down if ENABLED.partition_pruning else ())
     known = [item.value if isinstance(item, logical.Constant) else _UNKNOWN for item in pruning.values]
     kept = pruning.select(known)
@@ -71,7 +75,7 @@ def expanded(scan: logical.PartitionedScan, conditions: Sequence[logical.Express
         is_single=pruning.is_single(),
         sorted_by=_sorted_by(scan, kept),
     )
-    if any(value is _UNKNOWN for value in known):
+    if any(value is _UNKNOWN for value in known):  # Parameters and outer values prune further at run time.
         plan = replace(plan, values=tuple(pruning.values), select=pruning.select)
     return filtered(plan, above)
 

@@ -96,6 +96,7 @@ def simplify_tree(node: object) -> object:
 
 def simplify(expression: logical.Expression) -> logical.Expression:
     """Simplify one expression whose operands are already simplified."""
+    # Calls and casts of constants are evaluated now. COLLATE has had its effect in the binder.
     if isinstance(expression, logical.Call):
         return as_date_comparison(_fold(expression))
     if isinstance(expression, logical.Collate):
@@ -119,6 +120,7 @@ def simplify(expression: logical.Expression) -> logical.Expression:
         return push_down_not(expression) or expression
     if isinstance(expression, logical.Cast | logical.ApplyTypmod):
         return _fold(expression)
+    # Tests of constants are decided now too, which can remove whole branches.
     if isinstance(expression, logical.NullTest):
         operand = expression.operand
         if expression.row or not isinstance(operand, logical.Constant):

@@ -195,6 +195,7 @@ def constraint_definition(
     context: Context, table: Table | Domain, constraint: Constraint, *, readable: bool = False
 ) -> str:
     """Return a constraint's definition, as pg_get_constraintdef does. `readable` selects pretty-printing."""
+    # A check is never deferrable. As in PostgreSQL, its condition has its own parentheses unless it is a call.
     if constraint.kind == "c":
         condition = expression_text(context, constraint.expression or "", table)
         if not (condition.endswith(")") and isinstance(parsed_expression(condition), FunctionCall)):
@@ -205,11 +206,14 @@ def constraint_definition(
             condition = _VALUE.sub(lambda match: match[0].upper() if match[0] == "value" else match[0], condition)
         text = f"CHECK ({condition})"
         return text + " NO INHERIT" * constraint.no_inherit + " NOT VALID" * (not constraint.validated)
+
     timing = " DEFERRABLE" * constraint.deferrable + " INITIALLY DEFERRED" * constraint.initially_deferred
     if constraint.kind == "t":
         return "TRIGGER" + timing
     assert isinstance(table, Table)
     catalog = context.catalog
+
+    # The constraints with an index, and foreign keys. Defaults, such as MATCH SIMPLE and NO ACTION ("a"), are omitted.
     match constraint.kind:
         case "p" | "u":
             text = "PRIMARY KEY" if constraint.kind == "p" else "UNIQUE"

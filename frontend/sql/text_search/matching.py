@@ -74,11 +74,16 @@ def phrase_matches(node: Node, positions: Positions) -> Matches | None:
     if node.operator == NOT:
         return left and left._replace(is_negated=not left.is_negated)
     right = phrase_matches(node.operands[1], positions)
+
+    # A side without any match decides AND and a phrase, even if the other side is unknown.
     missing = [side is not None and not side.exist for side in (left, right)]
     if all(missing) if node.operator == OR else any(missing):
         return Matches(())
     if left is None or right is None:
         return None
+
+    # A match is known by its last position and its width. Shift both sides so that matches that belong together end at
+    # the same position: across the distance for a phrase, and to the wider side for AND and OR.
     left_width, right_width = 0 if missing[0] else left.width, 0 if missing[1] else right.width
     if node.operator == PHRASE:
         width, left_shift, right_shift = left_width + node.distance + right_width, node.distance + right_width, 0
@@ -86,6 +91,8 @@ def phrase_matches(node: Node, positions: Positions) -> Matches | None:
         width = max(left_width, right_width)
         left_shift, right_shift = width - left_width, width - right_width
     one, other = {end + left_shift for end in left.ends}, {end + right_shift for end in right.ends}
+
+    # What remains is an intersection, in which a negated side means all positions except its own.
     is_or = node.operator == OR  # De Morgan: a | b is !(!a & !b)
     if left.is_negated != is_or and right.is_negated != is_or:
         return Matches(one | other, not is_or, width)

@@ -55,6 +55,7 @@ from storage.encoding.rows import table_decoder
 def restore_table(environment: DdlEnvironment, node: RestoreTable) -> Steps:
     """Execute RESTORE TABLE."""
     draft, position = environment.draft, node.journal_position
+    # Compare the catalogs just before and after that commit. Each table brings the descendants that it lost too.
     snapshot = environment.commit_ts(position) - 1
     then, after = environment.catalog_at(snapshot), environment.catalog_at(snapshot + 1)
     emptied, chosen = emptied_tables(then, after), dict[int, Table]()
@@ -69,11 +70,15 @@ def restore_table(environment: DdlEnvironment, node: RestoreTable) -> Steps:
         environment.context.principal.require_owner(table)
     # An erasure that is requested before COMMIT must not be followed by new copies of its rows.
     environment.transaction.reads.ranges.append((ERASURE_KEY, ERASURE_KEY + b"\1"))
+
+    # Create the dropped tables again, under new OIDs (`numbers`). The truncated ones still exist.
     restoration = _Restoration(environment, then, snapshot, position)
     numbers = restoration.create([table for oid, table in chosen.items() if oid not in after.objects])
     for table in chosen.values():
         if table.oid not in numbers:
             yield from restoration.prepare_truncated(table)
+
+    # Copy the rows of all tables before any foreign key is enforced, since they may reference each other.
     pairs = [(old, draft.catalog.table(numbers.get(oid, oid))) for oid, old in chosen.items()]
     for old, table in pairs:
         was, now = (
@@ -150,6 +155,7 @@ class _Restoration:
                 [each for each in acl if each[0] not in gone and (each[1] == item.owner or not lost_grantor)]
             )
 
+        # A table cannot return without its parent. It keeps only the children that return with it (`own`).
         if not isinstance(item, Table):
             return replace(item, acl=kept(item.acl))
         for oid in sorted({item.parent, *item.inherits} - own - {0}):
@@ -157,7 +163,7 @@ class _Restoration:
                 f'restoring table "{item.name}" without its parent "{self._then.table(oid).name}"',
                 hint=self._refusal(item, "").hint,
             )
-        policies = [
+        policies = [  # A policy goes if none of its roles remains.
             replace(each, roles=tuple([oid for oid in each.roles if oid not in gone])) for each in item.policies
         ]
         return replace(

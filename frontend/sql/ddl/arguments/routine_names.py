@@ -43,6 +43,9 @@ def find_function(environment: DdlEnvironment, kind: str, signature: ast.Functio
     procs, word = functions_named(catalog, path, signature.names), "function" if kind == "routine" else kind
     if not procs:
         refuse_missing(catalog, "function", signature.names[-1])
+
+    # Without an argument list, the name must be unique. Of equal signatures, the first on the search path hides the
+    # rest.
     if signature.arguments is None:
         visible = {proc.argument_types: proc for proc in reversed(procs) if proc.kind in KINDS[kind]}
         if not visible:
@@ -52,6 +55,8 @@ def find_function(environment: DdlEnvironment, kind: str, signature: ast.Functio
             hint = f"Specify the argument list to select the {kind} unambiguously."
             raise SqlError("42725", f'{kind} name "{name}" is not unique', hint=hint)
         return visible.popitem()[1]
+
+    # With one, the types must match exactly: no conversion applies, unlike in a call.
     try:
         wanted = tuple([Types(catalog).resolve(argument, path)[0] for argument in signature.arguments])
     except SqlError as error:
@@ -64,6 +69,7 @@ def find_function(environment: DdlEnvironment, kind: str, signature: ast.Functio
         found = found[:1] + whole
         if len({proc.oid for proc in found}) > 1:
             raise SqlError("42725", f'{kind} name "{name}" is not unique')
+
     shown = (
         f"{name}(*)" if kind == "aggregate" and not wanted else shown_signature(environment, signature.names, wanted)
     )

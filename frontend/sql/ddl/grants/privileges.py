@@ -398,23 +398,28 @@ def _targets(environment: DdlEnvironment, node: ast.Grant, builtins: BuiltinAcls
             return [_database(environment, parts[-1]) for parts in node.objects]
         case "function" | "procedure" | "routine":
             if node.all_in_schema:
-                schemas, kinds = _schemas(environment, node), KINDS[node.object_kind]
-                catalog = environment.draft.catalog
-                procs = [(extension.schema, proc) for extension, proc in installed_functions(catalog)]
-                for proc in (*all_procs(), *QUALIFIED_PROCS):
-                    procs.append((registry.SYSTEM_SCHEMAS[proc.name.rpartition(".")[0] or "pg_catalog"], proc))
-                chosen = [
-                    each for each in catalog.all_members(Routine) if each.schema in schemas and each.kind in kinds
-                ]
-                return [_relation(environment, each) for each in chosen] + [
-                    _builtin(environment, builtins, "function", proc.oid, proc.name.rpartition(".")[2])
-                    for schema, proc in procs
-                    if schema in schemas and proc.kind in kinds
-                ]
+                return _routines_in_schemas(environment, node, builtins)
             return [_function(environment, builtins, node.object_kind, function) for function in node.functions]
         case "type" | "domain":
             return [_type(environment, builtins, parts, domain=node.object_kind == "domain") for parts in node.objects]
     raise unsupported(f"{'GRANT' if node.grant else 'REVOKE'} ON {node.object_kind.upper()}")
+
+
+def _routines_in_schemas(environment: DdlEnvironment, node: ast.Grant, builtins: BuiltinAcls) -> list[Target]:
+    """Return the targets of ALL FUNCTIONS, PROCEDURES or ROUTINES IN SCHEMA."""
+    schemas, kinds = _schemas(environment, node), KINDS[node.object_kind]
+    catalog = environment.draft.catalog
+
+    # The functions of extensions and the built-in ones have no records, so their ACLs are kept in `builtins`.
+    procs = [(extension.schema, proc) for extension, proc in installed_functions(catalog)]
+    for proc in (*all_procs(), *QUALIFIED_PROCS):
+        procs.append((registry.SYSTEM_SCHEMAS[proc.name.rpartition(".")[0] or "pg_catalog"], proc))
+    chosen = [each for each in catalog.all_members(Routine) if each.schema in schemas and each.kind in kinds]
+    return [_relation(environment, each) for each in chosen] + [
+        _builtin(environment, builtins, "function", proc.oid, proc.name.rpartition(".")[2])
+        for schema, proc in procs
+        if schema in schemas and proc.kind in kinds
+    ]
 
 
 def _schemas(environment: DdlEnvironment, node: ast.Grant) -> set[int]:

@@ -176,6 +176,8 @@ class _TableCheck:
         self._hits: Counter[int] = Counter()
 
     def run(self) -> None:
+        """Check one table: from its rows to the indexes and constraints, from the indexes back, and then the count."""
+        # A row with a wrong type or NULL is reported once, since the other checks could not rely on its values.
         checks, row_count = list(self._row_checks()), 0
         for key, value in self._scan(0):
             row_count += 1
@@ -191,11 +193,15 @@ class _TableCheck:
                     check(key, row)
                 except SqlError as error:
                     self._report(name, f"cannot be evaluated (SQLSTATE {error.sqlstate})", self._row_text(row))
+
+        # The rows had their entries. Now look for entries without a row, and for duplicates that entries can hide.
         for index in self._indexes:
             if not index.holds_rows:
                 self._check_stale_entries(index)
                 if index.unique and not index.immediate:
                     self._check_deferrable_unique(index)
+
+        # Entries that a routine computed are compared with their lists. Without lists, only the row's existence can be.
         for index in (*self._indexes, *self._with_routines):
             if index.has_entry_lists:
                 self._check_entry_lists(index)
@@ -204,6 +210,7 @@ class _TableCheck:
                 for entry, suffix in self._scan(index.index_id):
                     if self._get(keys.prefix(self._table.storage, 0) + suffix) is None:
                         self._report_key(index, _STALE, entry)
+
         stored_count = self._view.sizes.row_count(self._table.storage).rows
         if stored_count != row_count:
             self._report("", f"the stored row count is {stored_count}, but there are {row_count} rows", "")

@@ -188,6 +188,7 @@ def _support_function(
     """Return the function that takes these argument types, which may be polymorphic, and its result type."""
     procs = [proc for proc in visible_functions(binding, parts, 0) if proc.argument_count == len(given)]
     shown = shown_signature(environment, parts, given)
+    # Concrete types resolve as in a call, but without expanding VARIADIC. Polymorphic ones take an exact match first.
     if POLYMORPHIC.isdisjoint(given):
         candidate = find_function(binding, parts, given, procs=[replace(each, variadic=0) for each in procs])
         proc = next((each for each in procs if candidate and each.oid == candidate.proc.oid), None)
@@ -198,6 +199,8 @@ def _support_function(
         raise SqlError("42883", f"function {shown} does not exist")
     if proc.returns_set:
         raise SqlError("42804", f"function {shown} returns a set")
+
+    # A polymorphic result follows from the arguments. If those are polymorphic too, it may remain so.
     declared, result = list(proc.argument_types), proc.result_type
     if POLYMORPHIC.isdisjoint(given):
         declared, result = unify(binding, given, declared, result)
@@ -206,6 +209,8 @@ def _support_function(
         loose = [oids.ANYELEMENT if oid == oids.ANYENUM else oid for oid in declared]  # anyenum refuses unknown
         result = unify(binding, concrete, loose, result, deciding=True)[1]
         result = dict(zip(declared, given, strict=True)).get(result, result)
+
+    # The executor passes the state and the inputs as they are.
     if not all(needs_no_conversion(binding, *pair) for pair in zip(given, declared, strict=True)):
         shown = shown_signature(environment, parts, declared)
         raise SqlError("42804", f"function {shown} requires run-time type coercion")

@@ -52,10 +52,13 @@ def create_trigger(environment: DdlEnvironment, node: ast.CreateTrigger) -> str:
     if node.per_row and isinstance(relation, Table):  # Each partition gets a copy.
         for partition in subtree(draft.catalog, relation):
             principal.require_relation(partition, "t")
+
     _check_form(node)
     tables = _transition_tables(node, relation)
     condition, condition_columns = _condition(environment, node, relation)
     function = _function(environment, node.function)
+
+    # OR REPLACE can replace only an ordinary trigger: not a constraint trigger, nor the copy of a parent's.
     old = find_trigger(relation, node.name)
     if old is not None and not node.replace:
         raise SqlError("42710", f'trigger "{node.name}" for relation "{relation.name}" already exists')
@@ -64,6 +67,8 @@ def create_trigger(environment: DdlEnvironment, node: ast.CreateTrigger) -> str:
     if old is not None and old.parent:
         message = f'trigger "{node.name}" for relation "{relation.name}" is an internal or a child trigger'
         raise SqlError("42710", message)
+
+    # A constraint trigger also takes a name among the table's constraints.
     constraint = None
     if node.is_constraint:
         if isinstance(relation, Table) and any(each.name == node.name for each in relation.all_constraints):
@@ -99,6 +104,8 @@ def create_trigger(environment: DdlEnvironment, node: ast.CreateTrigger) -> str:
             if own is not None and not own.parent and own.constraint is None:
                 put_triggers(environment, partition, [each for each in partition.triggers if each is not own])
     put_triggers(environment, relation, [*[each for each in relation.triggers if each is not old], trigger])
+
+    # A concurrent DROP of the function, of its extension or of the referenced table must conflict.
     draft.rely_on(*[oid for oid in (function, trigger.foreign_table) if oid >= FIRST_USER_OID])
     draft.rely_on(*[extension.oid for extension, proc in installed_functions(draft.catalog) if proc.oid == function])
     return "CREATE TRIGGER"
@@ -217,6 +224,7 @@ def _condition(
                 message = "BEFORE trigger's WHEN condition cannot reference NEW system columns"
                 raise SqlError("0A000", message, position=item.position)
             raise unsupported("a system column in a trigger's WHEN condition", position=item.position)
+
     catalog, path = environment.draft.catalog, environment.context.search_path
     table = logical.ViewTarget.of(relation) if isinstance(relation, View) else relation
     binding = StatementBinding(catalog, path, registry, environment.context)
@@ -225,6 +233,9 @@ def _condition(
     if binding.parameters:
         raise SqlError("42P02", "there is no parameter $1", position=node.condition.position)
     binding.check_literals()
+
+    # `written` is the stored spelling of each column id. A whole row is bound as a row constructor, and gets an id of
+    # its own so that it is stored as `old.*` or `new.*`, and not as today's list of columns.
     written: dict[int, str] = {}
     whole_rows: dict[int, int] = {}  # The column id for each position at which OLD or NEW is written.
     named = [item for item in ast.nodes(node.condition) if isinstance(item, ast.ColumnReference)]
@@ -243,6 +254,8 @@ def _condition(
         return None
 
     condition = rewrite(condition, as_column)
+
+    # Whether OLD and NEW may be read depends on the trigger's event and level.
     numbers = {identity: number for ids in (old_ids, new_ids) for number, identity in enumerate(ids, 1)}
     used = [item for item in walk_bound(condition) if isinstance(item, logical.ColumnRef)]
     for each in used:
@@ -299,6 +312,7 @@ def put_triggers(environment: DdlEnvironment, relation: Table | View, triggers: 
 
 def inherit_triggers(environment: DdlEnvironment, parent: Table, child: Table) -> None:
     """Give a partition exactly one copy of each row trigger of its parent. Existing copies stay enabled or disabled."""
+    # `own` begins with the partition's own triggers, and gains the copies. A copy without an original is left out.
     own = {each.name: each for each in child.triggers if not each.parent}
     copies = {each.parent: each for each in child.triggers if each.parent}
     numbers, new_oid = column_numbers(parent, child), environment.draft.new_oid
@@ -311,6 +325,9 @@ def inherit_triggers(environment: DdlEnvironment, parent: Table, child: Table) -
                 if isinstance(relation, Table | View):
                     environment.context.principal.require_relation(relation, "t")
             check_functions(environment.context, {trigger.function})
+
+        # A copy keeps its identity and comment, and takes all else from the original, with the partition's column
+        # numbers.
         constraint = trigger.constraint and replace(
             trigger.constraint,
             oid=old.constraint.oid if old and old.constraint else new_oid(child.oid),

@@ -393,6 +393,10 @@ class _Printer:
         return self.text(node)
 
     def text(self, node: logical.Expression) -> str:
+        """Return the text of an expression, in which every operator has its own parentheses.
+
+        Raise `_NotPrinted` for a node or a form that has no case here.
+        """
         match node:
             case logical.Constant():
                 return self.constant(node)
@@ -401,10 +405,11 @@ class _Printer:
                 return name if isinstance(name, Word) else quote_identifier(name)
             case logical.Collate(operand=operand, collation=collation):
                 return f"({self.text(operand)} COLLATE {written_collation(self.catalog, collation)})"
-            case logical.Call(arguments=(operand,)) if is_key(node):
+            case logical.Call(arguments=(operand,)) if is_key(node):  # A collation key that the binder added.
                 return self.text(operand)
             case logical.Call():
                 return self.call(node)
+            # A conversion and its type modifier are two nodes, but one cast in the text.
             case logical.Cast(operand=logical.ApplyTypmod(operand=operand, typmod=typmod)) if (
                 typmod == self.types.base(node.type)[1]
             ):
@@ -414,6 +419,7 @@ class _Printer:
             case logical.ApplyTypmod(operand=operand):
                 inner = _operand_of(operand) if isinstance(operand, logical.Cast) else operand
                 return self.cast(inner, node.type, node.typmod)
+            # Boolean operators and tests.
             case logical.BooleanOperation(operator=operator, arguments=arguments):
                 return "(" + f" {operator.upper()} ".join(self.text(item) for item in arguments) + ")"
             case logical.Not(operand=operand):
@@ -426,6 +432,7 @@ class _Printer:
                 return f"({self.text(operand)} IS {'NOT ' if negated else ''}{test.upper()})"
             case logical.DistinctTest(left=left, right=right, negated=negated):
                 return f"({self.text(left)} IS {'NOT ' if negated else ''}DISTINCT FROM {self.text(right)})"
+            # Constructs with syntax of their own.
             case logical.Coalesce(arguments=arguments):
                 return f"COALESCE({self.list(arguments)})"
             case logical.NullIf(left=left, right=right):
@@ -436,7 +443,7 @@ class _Printer:
                 raise _NotPrinted
             case logical.ArrayConstructor(elements=elements, nested=False) if elements:
                 return f"ARRAY[{self.list(elements)}]"
-            case logical.ArrayConstructor(elements=()):
+            case logical.ArrayConstructor(elements=()):  # An empty array has no elements to show its type.
                 empty = f"ARRAY[]::{self.type(node.type, -1)}"
                 return empty if node.typmod < 0 else f"({empty})::{self.type(node.type, node.typmod)}"
             case logical.InList():

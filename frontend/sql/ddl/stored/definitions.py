@@ -67,6 +67,7 @@ if TYPE_CHECKING:
 def add_references(environment: DdlEnvironment, before: Catalog, oids: Sequence[int]) -> None:
     """Finish a DDL statement that began with the catalog `before` and has changed these objects."""
     draft = environment.draft
+    # Old definitions without references get them first, if they contain a name whose meaning may have changed.
     changed = [name for oid in oids for name in _changed_names(draft.catalog, before.objects.get(oid), oid)]
     words = _words(changed)
     for holder in draft.catalog.naming(words) if words else ():
@@ -74,6 +75,8 @@ def add_references(environment: DdlEnvironment, before: Catalog, oids: Sequence[
     detached = _detached(before, draft.catalog, oids)
     if words or detached:
         _verify_users(environment, before, oids, detached)
+
+    # Then resolve the definitions that the statement has added or copied.
     for oid in oids:
         item, old = draft.catalog.objects.get(oid), before.objects.get(oid)
         if item is None:
@@ -81,6 +84,7 @@ def add_references(environment: DdlEnvironment, before: Catalog, oids: Sequence[
         known = set(definitions_of(old) if old is not None else ())
         new = [each for each in definitions_of(item) if each not in known]
         stored = {each: _resolved(draft.catalog, environment.context, item, each) for each in new}
+        # Plain text is what the user wrote, unlike a copy.
         if written := [text for each, text in stored.items() if SEPARATOR not in each.stored]:
             _require_type_usage(environment, written, [each.stored for each in known])
         if stored and not is_temporary(oid):  # A concurrent DROP must conflict.
@@ -203,9 +207,13 @@ def _changed_names(catalog: Catalog, old: Any, oid: int) -> Iterator[str]:
     new: Any = catalog.objects.get(oid)
     if new is None:
         return
+
+    # The old name of a renamed or moved object. An extension's objects are found by the name of its old schema.
     is_moved = old is not None and (old.name, getattr(old, "schema", 0)) != (new.name, getattr(new, "schema", 0))
     if is_moved:
         yield catalog.objects[old.schema].name if isinstance(old, Extension) else old.name
+
+    # A new routine matters only if its name already had a meaning that it could take over.
     if isinstance(new, Routine) and (is_moved or old is None or old.parameters != new.parameters):
         is_overload = len(catalog.members(Routine, new.schema, new.name)) > 1
         is_type = catalog.type(new.schema, new.name) or catalog.type(new.schema, new.name.removeprefix("_"))
@@ -217,6 +225,8 @@ def _changed_names(catalog: Catalog, old: Any, oid: int) -> Iterator[str]:
             yield from [each.name for each in catalog.all_members(Routine) if each.schema == new.schema]
         else:
             yield from [name for name in (new.name, f"_{new.name}") if catalog.members(Routine, new.schema, name)]
+
+    # Columns or enum labels that were added, dropped or renamed.
     if old is not None and not isinstance(old, Schema):
         then, now = [{(each.number, each.name) for each in attributes_of(item)} for item in (old, new)]
         if isinstance(old, EnumType):

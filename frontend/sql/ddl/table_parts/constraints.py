@@ -351,6 +351,7 @@ def _add_check(environment: DdlEnvironment, table: Table, node: ast.Constraint, 
 
 
 def _add_foreign_key(environment: DdlEnvironment, table: Table, node: ast.Constraint, fresh: bool) -> Work:
+    """Add a foreign key, and check the existing rows unless it is NOT VALID or the table is new (`fresh`)."""
     reference = node.references
     assert reference is not None
     schema = names.schema_of(environment, table)
@@ -366,6 +367,8 @@ def _add_foreign_key(environment: DdlEnvironment, table: Table, node: ast.Constr
             f'cannot add NOT VALID foreign key on partitioned table "{table.name}" referencing relation "{found.name}"',
             detail="This feature is not yet supported on partitioned tables.",
         )
+
+    # Pair the columns with those of a unique index. The name comes before the type check, whose error shows it.
     columns = [_foreign_column(table, name) for name in node.columns]
     index, referenced = _referenced_key(environment, found, reference.columns)
     if len(columns) != len(referenced):
@@ -380,6 +383,8 @@ def _add_foreign_key(environment: DdlEnvironment, table: Table, node: ast.Constr
     for column in columns:
         _check_generated_action(column, reference)
     _check_types(environment, name, columns, referenced)
+
+    # ON DELETE SET NULL or SET DEFAULT can be limited to some of the key's columns.
     on_delete_columns: list[int] = []
     for column_name in reference.on_delete_columns:
         column = _foreign_column(table, column_name)
@@ -390,6 +395,7 @@ def _add_foreign_key(environment: DdlEnvironment, table: Table, node: ast.Constr
             )
         if column.number not in on_delete_columns:
             on_delete_columns.append(column.number)
+
     constraint = Constraint(
         oid=environment.draft.new_oid(table.oid),
         name=name,
@@ -406,6 +412,8 @@ def _add_foreign_key(environment: DdlEnvironment, table: Table, node: ast.Constr
         initially_deferred=node.initially_deferred,
         validated=fresh or not node.not_valid,
     )
+
+    # The referenced table lists the tables that reference it. For a self-reference, both changes are to one record.
     changed = with_constraint(table, constraint)
     if found.oid == table.oid:
         changed = referenced_by(changed, table.oid)

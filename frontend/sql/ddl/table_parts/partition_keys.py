@@ -48,7 +48,9 @@ def partition_key(environment: DdlEnvironment, table: Table, node: ast.Partition
 
 
 def _key_part(environment: DdlEnvironment, table: Table, node: ast.PartitionElement, strategy: str) -> KeyPart:
+    """Resolve one element of PARTITION BY. `strategy` is "r", "l" or "h", for range, list or hash."""
     expression, collation, position = node.expression, node.collation, node.position
+    # An element is resolved like an index key. A plain column is checked first, because its errors differ.
     while isinstance(expression, ast.Collate):
         collation, expression = collation or expression.names, expression.operand
     if isinstance(expression, ast.ColumnReference) and len(expression.names) == 1 and not expression.star:
@@ -63,6 +65,7 @@ def _key_part(environment: DdlEnvironment, table: Table, node: ast.PartitionElem
     except SqlError as error:
         error.message = error.message.replace("index expression", "partition key expression")
         raise
+
     if part.compared_as or part.operator_class == "oid_ops":
         raise unsupported("a partition key with an operator class of another type")
     collator = collator_of(part.locale)
@@ -70,6 +73,8 @@ def _key_part(environment: DdlEnvironment, table: Table, node: ast.PartitionElem
         part = replace(part, locale=None)  # Equality is all that routing needs, and no version of ICU changes it.
     if strategy == "h" and part.locale is not None:
         raise unsupported("hash partitioning with a nondeterministic collation")
+
+    # A row is routed before its generated columns are computed, so the key cannot use them.
     used = part_columns(environment, table, part)
     if not used:
         raise SqlError("42P17", "cannot use constant expression as partition key")
@@ -77,6 +82,7 @@ def _key_part(environment: DdlEnvironment, table: Table, node: ast.PartitionElem
         if column.generated:
             detail = f'Column "{column.name}" is a generated column.'
             raise SqlError("42P17", "cannot use generated column in partition key", detail=detail, position=position)
+
     if strategy == "r" and not has_ordered_keys(part.type):
         raise unsupported(f"range partitioning by type {Types(environment.draft.catalog).name(part.type)}")
     if strategy == "h" and form_of(part.type) not in HASHES:

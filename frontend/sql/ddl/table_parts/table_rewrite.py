@@ -657,18 +657,19 @@ def validate_foreign_key(
         environment.lock_tables(subtree(catalog, parent), FOREIGN_KEY_LEVEL)
     finder = parent_finder(catalog, parent, constraint)
     places = [number - 1 for number in constraint.columns]
+    # Keys that were found already. Many rows share a parent, but arrays cannot be hashed.
     present: set[tuple[Any, ...]] = set()
     hashable = not any(type_by_oid(table.columns[place].type).element for place in places)
     for chunk in table_rows(environment, table, allows_writers=is_enforced):
         referencing = [tuple([row[place] for place in places]) for _, row in chunk]
-        if transaction.store.is_remote:
+        if transaction.store.is_remote:  # Fetch the parents of a chunk together.
             unknown = [values for values in referencing if not (hashable and values in present)]
             checks = [PendingCheck(table, constraint, b"", values, False) for values in unknown]
             prefetch_checks(transaction, environment.context, checks, catalog)
         for values in referencing:
             if hashable and values in present:
                 continue
-            if None in values:
+            if None in values:  # A key with a NULL references nothing.
                 if constraint.match_full and any(value is not None for value in values):
                     raise _violates(
                         environment,
@@ -677,6 +678,8 @@ def validate_foreign_key(
                         "MATCH FULL does not allow mixing of null and nonnull key values.",
                     )
                 continue
+
+            # A value that the parent's type cannot represent has no parent either.
             wanted = in_parent_types(table, parent, constraint, values, environment.context)
             if wanted is None or (key := finder.find(transaction, wanted)) is None:
                 labels = ", ".join(table.columns[place].name for place in places)
@@ -687,6 +690,8 @@ def validate_foreign_key(
                 may_reveal = may_reveal_values(environment.context.principal, table, constraint.columns)
                 shown = f"Key ({labels})=({texts})" if may_reveal else "Key"
                 raise _violates(environment, table, constraint, f'{shown} is not present in table "{parent.name}".')
+
+            # The last permitted row lock is followed by the conflict with all writes, which covers the remaining rows.
             if locks_left:
                 transaction.lock(key, KEY_SHARE)
                 locks_left -= 1

@@ -106,17 +106,22 @@ def _refuse(node: ast.CreateTable) -> None:
 
 
 def _define(environment: DdlEnvironment, table: Table, node: ast.CreateTable) -> Steps:
+    """Give a new table its columns, its place among partitions or children, and its constraints."""
     draft = environment.draft
     defined: list[DefinedColumn] = []
     wanted: list[ast.Constraint] = []
     likes: list[tuple[ast.TableLike, Table | View | CompositeType, dict[int, int]]] = []
     elements = node.elements
+
+    # A partition has its parent's columns. Its own column definitions only add options to them.
     parent = None if node.partition_of is None else partitions.parent_of_new(environment, node.partition_of, table)
     if parent is not None:
         options = [element for element in elements if isinstance(element, ast.ColumnDefinition)]
         elements = [element for element in elements if isinstance(element, ast.Constraint)]
         defined = partitions.inherited_columns(environment, parent, table, options)
         wanted = [constraint for column in defined for constraint in column.constraints]
+
+    # Collect the columns, and put the constraints aside (`wanted`) until all columns exist.
     for element in elements:
         number = len(defined) + 1
         if isinstance(element, ast.ColumnDefinition):
@@ -135,6 +140,8 @@ def _define(environment: DdlEnvironment, table: Table, node: ast.CreateTable) ->
         else:
             wanted.append(element)
     _check_columns(defined)
+
+    # Inherited columns come first, which renumbers the table's own, also in the mappings of LIKE.
     if parents := inheritance.parents_of_new(environment, node.inherits, table):
         written, defined = defined, inheritance.merged_columns(environment, parents, defined)
         _check_columns(defined)
@@ -142,12 +149,15 @@ def _define(environment: DdlEnvironment, table: Table, node: ast.CreateTable) ->
         numbers = {item.column.name: item.column.number for item in defined}
         for _, _, mapping in likes:
             mapping.update({theirs: numbers[written[mine - 1].column.name] for theirs, mine in mapping.items()})
+
     keys = sum(1 for item in wanted if item.kind == "primary key") + sum(
         "indexes" in like.including and isinstance(source, Table) and source.primary_key is not None
         for like, source, _ in likes
     )
     if keys > 1:
         raise SqlError("42P16", f'multiple primary keys for table "{table.name}" are not allowed')
+
+    # Defaults, generation expressions and the partition key are bound against the finished columns.
     table = msgspec.structs.replace(
         table, storage=draft.new_storage_id(table.oid), columns=tuple(item.column for item in defined)
     )
@@ -160,9 +170,9 @@ def _define(environment: DdlEnvironment, table: Table, node: ast.CreateTable) ->
     for each in parents:
         inheritance.link(environment, each.oid, table.oid)
     inheritance.inherit_checks(environment, parents, table.oid)
-    references = [
-        item for item in wanted if item.kind == "foreign key"
-    ]  # Added last: a foreign key may reference this table by a key that LIKE copies.
+
+    # Foreign keys come last, because one may reference this table by a key that LIKE copies.
+    references = [item for item in wanted if item.kind == "foreign key"]
     for item in _without_repeated_keys(table_constraints([item for item in wanted if item.kind != "foreign key"])):
         yield from constraints.add_constraint(environment, table.oid, item, fresh=True)
     for like, source, mapping in likes:

@@ -27,6 +27,8 @@ from storage.encoding.change_log import CASCADE, RESTART_IDENTITY
 def truncate(environment: DdlEnvironment, node: ast.Truncate) -> Steps:
     """Execute TRUNCATE tables [RESTART IDENTITY] [CASCADE]."""
     catalog, principal = environment.draft.catalog, environment.context.principal
+
+    # A named table brings its partitions and children, without a check of their privileges.
     chosen: dict[int, Table] = {}
     for target in node.targets:
         table = names.require_table(environment, target.relation)
@@ -38,6 +40,8 @@ def truncate(environment: DdlEnvironment, node: ast.Truncate) -> Steps:
                 hint="Do not specify the ONLY keyword, or use TRUNCATE ONLY on the partitions directly.",
             )
         chosen.update({each.oid: each for each in ([table] if target.only else with_descendants(catalog, table))})
+
+    # Every table that references one of these, or one of its ancestors, must be emptied too. CASCADE adds it.
     waiting = list(chosen.values())
     while waiting:
         table = waiting.pop(0)
@@ -56,6 +60,7 @@ def truncate(environment: DdlEnvironment, node: ast.Truncate) -> Steps:
             principal.require_relation(referencing, "D")
             chosen[oid] = referencing
             waiting.append(referencing)
+
     for table in chosen.values():
         names.require_no_pending(environment, table, "TRUNCATE")
     owned: list[Sequence] = []
@@ -63,6 +68,8 @@ def truncate(environment: DdlEnvironment, node: ast.Truncate) -> Steps:
         owned = [item for oid in chosen for item in catalog.owned_sequences(oid)]
         for sequence in owned:
             principal.require_owner(sequence)
+
+    # BEFORE triggers fire for all tables before any is emptied, and AFTER triggers when all are.
     environment.lock_tables(chosen.values(), level_of(node))  # The triggers may read them.
     queue = EventQueue()
     with environment.transaction.using(frozenset(chosen)):

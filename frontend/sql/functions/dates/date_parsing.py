@@ -217,9 +217,11 @@ class _Reader:
         self.found.iso = iso
 
     def _field(self, place: int, node: Node) -> None:
+        """Read the input for one pattern. The number given to `integer` is the pattern's usual width in digits."""
         self._mode(node)
         found = self.found
         match node.pattern:
+            # AM, PM, AD and BC modify other fields, and are applied when all have been read.
             case "A.M." | "P.M." | "AM" | "PM":
                 words = ("a.m.", "p.m.") if "." in node.key else ("am", "pm")
                 found.afternoon = self.word(node, words) == 1
@@ -240,6 +242,7 @@ class _Reader:
                 self._zone_hours(place, node)
             case "TZ" | "OF":
                 raise SqlError("0A000", f'formatting field "{node.key}" is only supported in to_char')
+            # Names of months and days. Several patterns set the same field, and `set` checks that they agree.
             case "MONTH":
                 self.set("month", self.word(node, FULL_MONTH_NAMES) + 1, node)
             case "MON":
@@ -248,7 +251,7 @@ class _Reader:
                 self.set("weekday", self.word(node, FULL_DAY_NAMES) + 1, node)
             case "DY":
                 self.set("weekday", self.word(node, tuple(name[:3] for name in FULL_DAY_NAMES)) + 1, node)
-            case "RM":
+            case "RM":  # Longer numerals are tried first, or III would match as I.
                 numeral = self.word(node, tuple(sorted(ROMAN_MONTHS, key=len, reverse=True)))
                 self.set("month", ROMAN_MONTHS.index(sorted(ROMAN_MONTHS, key=len, reverse=True)[numeral]) + 1, node)
             case "DDD" | "IDDD":

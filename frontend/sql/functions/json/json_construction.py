@@ -60,8 +60,10 @@ def to_json_text(value: Any, oid: int, context: Context) -> str:
     """Convert a value of type `oid` to json text."""
     if value is None:
         return "null"
-    if oid >= oids.FIRST_USER_OID:
+    if oid >= oids.FIRST_USER_OID:  # A domain is converted like its base type.
         oid = Types(context.catalog).plain(oid)
+
+    # Types with a JSON form of their own. NaN and Infinity are not JSON numbers, and become strings.
     if oid in _INTEGERS:
         return str(value)
     if oid == oids.BOOL:
@@ -75,6 +77,8 @@ def to_json_text(value: Any, oid: int, context: Context) -> str:
         return json_text(value)
     if oid in (oids.DATE, oids.TIMESTAMP, oids.TIMESTAMPTZ):
         return f'"{_iso_datetime_text(value, oid, context)}"'
+
+    # Arrays of every sort become JSON arrays, and rows become objects.
     if isinstance(value, list) and oid >= oids.FIRST_USER_OID and not is_array(oid):
         return _array_text(value, oids.RECORD, context, ",")  # An array of a table's row type.
     if isinstance(value, list) and is_array(oid):
@@ -85,6 +89,8 @@ def to_json_text(value: Any, oid: int, context: Context) -> str:
         return _array_text(value, VECTOR_ELEMENTS[oid], context, ",")
     if isinstance(value, tuple) and (isinstance(value, Record) or oid == oids.RECORD):
         return _record_text(value, context, ",")
+
+    # Any other value becomes a string with its text.
     return json_string(output_text(value, oid, context))
 
 
