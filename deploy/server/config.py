@@ -707,15 +707,7 @@ def _check_together(config: Config) -> None:
         raise ConfigError("tls_certificate_file and tls_key_file must be set together")
     if config.encryption.kms_key:
         check_kms_key(config.encryption.kms_key)
-    if access.hba_file and access.authentication != "trust-loopback":
-        raise ConfigError("authentication cannot be combined with hba_file, whose rules replace it")
-    if access.authentication == "iam-or-password" and not (node.profile == "postgres" and access.tls_certificate_file):
-        raise ConfigError("authentication iam-or-password requires the profile postgres and tls_certificate_file")
-    for key in ("ident_file", "token_keys_file", "tls_client_ca_file"):
-        if getattr(access, key) and not access.hba_file:
-            raise ConfigError(f"{key} requires hba_file")
-    if access.tls_client_ca_file and not access.tls_certificate_file:
-        raise ConfigError("tls_client_ca_file requires tls_certificate_file")
+    _check_authentication(config)
     if node.profile != "postgres" and not re.fullmatch(r"[a-z0-9-]{1,63}", config.aws_region):
         raise ConfigError("region: a dsql profile makes it part of a host name; use letters, digits and hyphens")
     if limits.superuser_reserved_connections >= limits.connections_max:
@@ -723,6 +715,8 @@ def _check_together(config: Config) -> None:
             f"superuser_reserved_connections {limits.superuser_reserved_connections} must be less than "
             f"connections_max {limits.connections_max}"
         )
+
+    # For both settings, 0 means no limit in time.
     if retention.journal_retention_hours and not 0 < retention.retention_hours <= retention.journal_retention_hours:
         raise ConfigError(
             f"journal_retention_hours {retention.journal_retention_hours:g} is less than retention_hours "
@@ -730,6 +724,8 @@ def _check_together(config: Config) -> None:
             f"{'' if retention.retention_hours else ' (forever)'}: old row versions are rebuilt from the journal, so "
             "it must be kept at least as long"
         )
+
+    # The socket module encodes a name with IDNA, and would fail on it later with an error that names no setting.
     for key, host in (("pg_host", config.ports.pg_host), ("http_host", config.ports.http_host)):
         try:
             for part in split_host(host):
@@ -738,6 +734,22 @@ def _check_together(config: Config) -> None:
             raise ConfigError(f"{key}: {host!r} is neither an address nor a host name") from None
     if node.processes > 1 and not system.IS_LINUX:
         raise ConfigError("processes: more than one process is available only on Linux")
+
+
+def _check_authentication(config: Config) -> None:
+    """Raise ConfigError if the settings for authentication do not fit together."""
+    node, access = config.node, config.access
+    if access.hba_file and access.authentication != "trust-loopback":
+        raise ConfigError("authentication cannot be combined with hba_file, whose rules replace it")
+    if access.authentication == "iam-or-password" and not (node.profile == "postgres" and access.tls_certificate_file):
+        raise ConfigError("authentication iam-or-password requires the profile postgres and tls_certificate_file")
+
+    # Only the rules of an hba_file use these files, so without one they would silently protect nothing.
+    for key in ("ident_file", "token_keys_file", "tls_client_ca_file"):
+        if getattr(access, key) and not access.hba_file:
+            raise ConfigError(f"{key} requires hba_file")
+    if access.tls_client_ca_file and not access.tls_certificate_file:
+        raise ConfigError("tls_client_ca_file requires tls_certificate_file")
 
 
 def check_kms_key(uri: str) -> None:

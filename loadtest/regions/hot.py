@@ -75,16 +75,13 @@ def session(cluster: Regions, node: str, seed: int, until: float, outcomes: Outc
                     outcomes.others.append(state)
 
 
-def run(sessions: int, seconds: float) -> dict[str, object]:
-    """Run the benchmark, print the results and return them.
-
-    Raises:
-        RuntimeError: A transaction had an unexpected outcome, or the totals are wrong.
-    """
+def _run_sessions(sessions: int, seconds: float) -> tuple[dict[str, Outcomes], dict[str, object]]:
+    """Run this many sessions in each region. Return the outcomes and the table's totals, both by node."""
     with Regions() as cluster:
         with cluster.connect("n1") as connection:
             connection.execute("CREATE TABLE hot (id int PRIMARY KEY, n bigint NOT NULL, changes bigint NOT NULL)")
             connection.execute(f"INSERT INTO hot SELECT i, {START}, 0 FROM generate_series(1, {ROWS_HOT}) AS i(i)")
+
         regions = {node: Outcomes(node) for node in ("n1", "n2")}
         lock = threading.Lock()
         until = time.monotonic() + seconds
@@ -97,10 +94,22 @@ def run(sessions: int, seconds: float) -> dict[str, object]:
             thread.start()
         for thread in threads:
             thread.join()
-        totals = {}
+
+        totals: dict[str, object] = {}
         for node in regions:
             with cluster.connect(node) as connection:
                 totals[node] = connection.execute("SELECT sum(n)::bigint, sum(changes)::bigint FROM hot").fetchone()
+    return regions, totals
+
+
+def run(sessions: int, seconds: float) -> dict[str, object]:
+    """Run the benchmark, print the results and return them.
+
+    Raises:
+        RuntimeError: A transaction had an unexpected outcome, or the totals are wrong.
+    """
+    regions, totals = _run_sessions(sessions, seconds)
+
     print(f"{ROWS_HOT} hot rows, {sessions} sessions a region, {seconds:g} s, round trips {WAN}")
     times = {node: Times.of(each.seconds or [0.0]) for node, each in regions.items()}
     print_table(
@@ -114,6 +123,9 @@ def run(sessions: int, seconds: float) -> dict[str, object]:
             for node, each in regions.items()
         ],
     )
+
+    # A transaction moves an amount between two rows, so the sum stays the same, and each commit adds two changes. The
+    # factor shows whether the region without the leader is at a disadvantage.
     expected = (ROWS_HOT * START, 2 * sum(each.committed for each in regions.values()))
     rates = sorted(each.abort_rate for each in regions.values())
     factor = round(rates[1] / rates[0], 2) if rates[0] else float("inf")
@@ -121,6 +133,7 @@ def run(sessions: int, seconds: float) -> dict[str, object]:
         f"totals {totals['n1']} at n1, {totals['n2']} at n2, expected {expected}; abort rates within a factor of "
         f"{factor}"
     )
+
     if any(each.others for each in regions.values()):
         raise RuntimeError(
             f"outcomes other than commit, 40001 and 40P01: {[each.others[:10] for each in regions.values()]}"

@@ -77,6 +77,8 @@ def measure(nodes: Cluster, script: str, quota: float, clients: int, seconds: in
     roles = {name: _role(name, node) for name, node in nodes.items()}
     options = ["-n", "-b", script, "-M", "prepared", "-c", str(clients), "-T", str(WARM_UP_SECONDS + seconds + 1)]
     command = [client("pgbench"), *options, "-P", "1", "--progress-timestamp"]
+
+    # pgbench runs a second longer than the measurement, so that the load is steady from its start to its end.
     with ExitStack() as stack:
         stack.enter_context(limited({node.pid: quota for node in nodes.values()}))
         runs = [
@@ -91,10 +93,13 @@ def measure(nodes: Cluster, script: str, quota: float, clients: int, seconds: in
         time.sleep(seconds)
         ended, after = time.time(), {name: cpu_time_seconds(node.pid) for name, node in nodes.items()}
         outputs = [each.communicate()[0] for each in runs]
+
     nodes.check()
     for each, output in zip(runs, outputs, strict=True):
         if each.returncode or "number of failed transactions: 0 " not in output:
             raise SystemExit(f"pgbench has failed:\n{output}")
+
+    # Each progress line covers the second before its timestamp, and counts if the middle of that second was measured.
     rate = sum(
         statistics.mean(float(tps) for at, tps in PROGRESS.findall(output) if began < float(at) - 0.5 < ended)
         for output in outputs

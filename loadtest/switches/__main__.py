@@ -253,8 +253,22 @@ def record(row: str) -> None:
     PAGE.write_text(HEADER + "".join(f"{rows[name]}\n" for name in WORKLOADS if name in rows), "utf-8")
 
 
-def main() -> None:
-    """Run the benchmark from the command line."""
+def _measure_alone(name: str) -> Result | None:
+    """Measure a switch that needs servers of its own. Return None for one that can use the shared data set."""
+    workload = WORKLOADS[name]
+    if workload.cluster is not None:
+        return compare_clusters(name, workload, workload.cluster)
+    if name == "plan_warm_up":
+        slow, fast = (1000 * each.first for each in restarts.compare([restarts.WITHOUT_WARM_UP, boreal_server]))
+    elif workload.measure == "latency":
+        latency_ms = queue_latency_ms if name == "busy_queues" else leader_latency_ms
+        slow, fast = (latency_ms(workload, each) for each in (name, ""))
+    else:
+        return None
+    return Result(workload, slow, fast, slow / fast)
+
+
+def _arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m loadtest.switches", description="what each optimization gains")
     parser.add_argument("names", nargs="*", metavar="NAME", help="switches to measure (default: all)")
     parser.add_argument("--standard", action="store_true", help="run the standard benchmarks with these switches off")
@@ -265,30 +279,33 @@ def main() -> None:
         parser.error(f"unknown switch {unknown[0]!r}; use any of {', '.join(WORKLOADS)}")
     if arguments.standard and not arguments.names:
         parser.error("--standard needs the names of the switches to turn off")
+    return arguments
+
+
+def main() -> None:
+    """Run the benchmark from the command line."""
+    arguments = _arguments()
     with ExitStack() as stack:
         tree = stack.enter_context(checkout(arguments.commit))
         describe = ["git", "-C", str(ROOT), "rev-parse", "--short", arguments.commit]
         commit = subprocess.run(describe, capture_output=True, text=True, check=True).stdout.strip()
+
         names = arguments.names or [*WORKLOADS]
         for name in [] if arguments.standard else [*names]:
-            if (size := WORKLOADS[name].cluster) is not None:
+            if (result := _measure_alone(name)) is not None:
                 names.remove(name)
-                record(f"{compare_clusters(name, WORKLOADS[name], size).row(name)} {commit} |")
-            elif name == "plan_warm_up":
-                names.remove(name)
-                slow, fast = (1000 * each.first for each in restarts.compare([restarts.WITHOUT_WARM_UP, boreal_server]))
-                record(f"{Result(WORKLOADS[name], slow, fast, slow / fast).row(name)} {commit} |")
-            elif WORKLOADS[name].measure == "latency":
-                names.remove(name)
-                latency_ms = queue_latency_ms if name == "busy_queues" else leader_latency_ms
-                slow, fast = (latency_ms(WORKLOADS[name], each) for each in (name, ""))
-                record(f"{Result(WORKLOADS[name], slow, fast, slow / fast).row(name)} {commit} |")
+                record(f"{result.row(name)} {commit} |")
         if not names:
             return
+
+        # The other switches share one data set, which is loaded once.
         directory = arguments.directory or Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="boreal-")))
         data = directory / "boreal"
         with loaded_servers(DATA_SET, load, directory, boreal_alone=True) as (loader,):
             wait_until_idle(loader)
+
+        # Each group of switches is off on one node, which is compared with a node that has them all on. That node is
+        # kept for later groups with the same number of processes.
         all_on = cache(lambda processes: stack.enter_context(node(tree, data, (), processes)))
         for group in [arguments.names] if arguments.standard else groups(names):
             processes = max(WORKLOADS[name].processes for name in group)

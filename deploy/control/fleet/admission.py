@@ -133,13 +133,20 @@ class HostAdmission:
         """Commit a host's own changes like `Control.commit`. A drained host that they forget loses its admission."""
         hosts, own = self._state.hosts, self._links.name
         actions = {} if own in hosts or ("host", own) not in changes else {own: "AddHost"}
+
+        # Only a drain counts as an orderly removal. It ends the host's admission, and releases the hosts and roles that
+        # it has brought into the fleet (see `origins`).
         for name in [name for (table, name), new in changes.items() if table == "host" and new is None]:
             ending = removal(self._state, name) if hosts[name].is_draining else {}
             actions[name] = "RemoveHost" if ending else "ForgetHost"
             changes = changes | ending | (origins.release(self._state, name) if ending else {})
+
+        # A role that is written here gets this host as its origin, in the same transaction.
         keys = [new for (table, _), new in changes.items() if table == "key"]
         roles = [key.id for key in keys if key.trust and key.revoked_at is None]
         changes = changes | {(ORIGINS.name, name): Origin.of(self._trust.key.certificate) for name in roles}
+
+        # The audit log records only what has been committed.
         await self._control.commit(changes)
         for name, action in actions.items():
             await asyncio.to_thread(record_action, self._directory, action, {"host": name}, actor=f"host/{own}")

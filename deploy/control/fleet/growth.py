@@ -118,19 +118,27 @@ class Growth:
 
     def _is_settled(self, placement: Placement, load: NodeLoad) -> bool:
         """Check whether a cluster may sleep. It first gives up the nodes that it would not need on waking."""
+        # Nodes that are joining or leaving, or have yet to be moved off their host, need a running cluster. So do a
+        # conversion, and a range map that still lists a node which the placement has given up.
         for node in placement.extras:
             is_unwanted = node.host in self._repair.lost or self._state.hosts[node.host].is_draining
             if is_unwanted or node.state != "member":
                 return False
         if placement.layout == "converting" or not load.storage.keys() <= {node.name for node in placement.extras}:
             return False
+
         counts = [sum(node.slot == slot for node in placement.extras) for slot in placement.slots_of("gateway")]
         if placement.layout == "ranged":
+            # Only storage nodes have the tables. Each slot keeps its few gateways, and the storage nodes that can run
+            # must have all their replicas. Without a quorum that cannot progress, so it is not awaited.
             up = [node for node in placement.extras if node.slot.role == "storage" and self._links.is_up(node.host)]
             up = [node for node in up if not self._is_locked(placement, node.slot)]
             is_complete = all(load.storage.get(node.name, StorageState()).is_complete for node in up)
             is_complete &= not load.awaits_base
             return all(0 < count <= GATEWAYS_MIN for count in counts) and (is_complete or not load.is_current)
+
+        # The members have all tables, so no gateway is needed. Storage nodes may stay only if the size calls for them,
+        # and is still below that at which the cluster is converted.
         if any(counts) or not (placement.extras and load.is_current):
             return not any(counts)
         size_max = self._full_bytes_max(placement, Capacity.of(self._state, self._links))

@@ -334,15 +334,20 @@ def _free_ports(count: int) -> list[int]:
 
 
 def _layout(settings: ServiceSettings, regions: Sequence[str], zone_count: int) -> list[ServiceSettings]:
+    """Return the settings of one local host for each zone of each region. The first uses `settings.directory`."""
     hosts: list[ServiceSettings] = []
     zones = [(region, region + letter) for region in regions for letter in "abcdef"[:zone_count]]
+
+    # A host keeps the ports of an earlier run, so those are not given to another, although they are free now.
     earlier = {host.availability_zone: host for host in _read_layout(settings.directory)}
     taken = {port for host in (settings, *earlier.values()) for port in (host.pg_port, host.api_port, host.fleet_port)}
     free = list(set(_free_ports(3 * len(zones) + len(taken))) - taken)
+
     for region, zone in zones:
         host = replace(settings, region=region, availability_zone=zone, fleet_host=ADDRESS)
         directory = settings.directory / "hosts" / zone if hosts else settings.directory
         if hosts:
+            # The other hosts join the first, which alone has the configured ports and logs routine events.
             host = replace(host, fleet_seeds=(f"{ADDRESS}:{hosts[0].fleet_port}",), pg_port=0, api_port=0)
             host = replace(host, log_level="warning" if host.log_level == "info" else host.log_level)
         kept = earlier.get(zone, host)

@@ -164,9 +164,13 @@ class FleetMonitor(Monitor):
         hosts = sorted((each for each in self._state.hosts.values() if each.region == region), key=lambda it: it.zone)
         up = [each.name for each in hosts if self._links.is_up(each.name)]
         reports = [self._reports[each] for each in up if each in self._reports]
+        if not up:
+            state = "unreachable"
+        else:
+            state = "degraded" if len(reports) < len(hosts) else "up"
         return {
             "name": region,
-            "state": "unreachable" if not up else "degraded" if len(reports) < len(hosts) else "up",
+            "state": state,
             "consoleUrl": reports[0].console_url if reports else "",
             "roundTripsMs": reports[0].round_trips_ms if reports else {},
             "hosts": list(map(self._host, hosts)) if is_operator else [],
@@ -221,4 +225,6 @@ class FleetMonitor(Monitor):
             for node in voters
         )
         is_degraded = count < len(placement.slots) or lacks_replicas(placement, self._links.is_up, self._loads.of)
-        return "unavailable" if 2 * count <= len(voters) else "degraded" if is_degraded else "healthy"
+        if 2 * count <= len(voters):
+            return "unavailable"
+        return "degraded" if is_degraded else "healthy"

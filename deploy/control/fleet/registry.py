@@ -171,6 +171,8 @@ class Registry:
         """Commit a record and what follows from it. Raise ApiError if the fleet cannot run the cluster."""
         changes: Changes = {("cluster", cluster.identifier): cluster}
         if cluster.status == "DELETING":
+            # Peers share one journal, so they are deleted together. If a last backup is due, their records stay until
+            # it has been taken, and so does the placement.
             group = [cluster.identifier, *(cluster.peers if cluster.placement else ())]
             changes = {("cluster", each): None for each in group}
             if self._gets_last_backup(self._state.clusters[cluster.identifier]):
@@ -180,6 +182,7 @@ class Registry:
             elif cluster.placement:
                 changes["placement", cluster.placement] = None
         elif cluster.status == "PENDING_SETUP":
+            # A multi-region cluster gets its nodes only when its last peer has named the others.
             changes |= self._peer(cluster)
         elif not cluster.placement:
             clusters, slots = with_peers(cluster)
@@ -190,6 +193,7 @@ class Registry:
                 )
             changes = self._place([clusters[0], *map(self._with_key_of_source, clusters[1:])], slots)
         else:
+            # The cluster is running. Its peers share its owner's password and its suspension, so they follow.
             for peer in filter(None, map(self.get, cluster.peers)):
                 new = replace(peer, owner_verifier=cluster.owner_verifier, is_suspended=cluster.is_suspended)
                 if new != peer:
@@ -232,9 +236,13 @@ class Registry:
         slots = [Slot(each.region, "full", each.identifier) for each in group]
         if cluster.witness_region:
             slots.append(Slot(cluster.witness_region, "witness", group[0].identifier))
+
+        # An update that leaves the peers and the witness as they are has nothing to check.
         old = self.get(cluster.identifier)
         if old is not None and (old.peers, old.witness_region) == (cluster.peers, cluster.witness_region):
             return {}
+
+        # Settings that cannot fit together are refused now, even if the group is still incomplete.
         self._check_regions([slot.region for slot in slots])
         for each in group:
             if each.status != "PENDING_SETUP":
@@ -252,6 +260,8 @@ class Registry:
                     f"only one of the clusters {each.identifier} and {cluster.identifier} has a kmsEncryptionKey, but "
                     "both would store all rows: create the other again with a key"
                 )
+
+        # An incomplete group is no error: the caller names the peers with one request for each cluster.
         names = {each.identifier for each in group}
         if len(slots) < MEMBERS or any({each.identifier, *each.peers} != names for each in group):
             return {}

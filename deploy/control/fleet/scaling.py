@@ -75,14 +75,21 @@ def sessions_to_shed(node: Node, placement: Placement, load_of: Callable[[Node],
     own = load_of(node)
     if (node.slot.role, node.state) == ("gateway", "leaving"):
         return Shed(own.client_count) if own.client_count else None
+
+    # `near` are the nodes that could take over its clients. Once the layout is not `full`, only gateways can, and a
+    # member gives up all its sessions as soon as one of them is ready.
     near = [each for each in placement.all_nodes if each.slot.cluster == node.slot.cluster and each.state == "member"]
     near = [each for each in near if placement.layout == "full" or each.slot.role == "gateway"]
     if placement.layout != "full" and node.slot.role == "full":
         return Shed(own.client_count) if own.client_count and any(load_of(each).is_ready for each in near) else None
+
+    # A busy node sheds only to a gateway that is not busy. One that answers from column files keeps its sessions.
     counts = {each: load_of(each).active_count for each in near if load_of(each).is_ready and not each.is_standby}
     calm = [each for each in counts if each.slot.role == "gateway" and load_of(each).busy < BUSY_SHARES[1]]
     if not calm or own.busy <= BUSY_SHARES[1] or own.uses_columns:
         return None
+
+    # The move takes neither node past the mean, so that the sessions are not sent back.
     target, mean = min(calm, key=counts.__getitem__), fmean(counts.values())
     count = int(min(own.active_count - mean, mean - counts[target]))
     return Shed(count, target.number) if count > 0 else None

@@ -82,18 +82,26 @@ class Takeover:
                     yield placement, node, [each for each in nodes if each.name in load.voters]
 
     async def _check(self) -> None:
+        """Start a takeover for each standby on this host whose voter has failed, is stopping or is unused."""
         now, links, hosts = time.monotonic(), self._links, self._state.hosts
         if links.name not in hosts or not links.is_up(links.name):
-            return
+            return  # A host that is stopping, or not in the fleet, must not take a vote.
+
+        # A failed voter's time counts from when its host was last heard, and not from when the failure was noticed.
         links.probe([name for name, host in hosts.items() if host.region == hosts[links.name].region])
         heard = links.present.keys() - links.late
         self._heard_at = {name: now if name in heard else self._heard_at.get(name, now) for name in hosts}
+
+        # A voter that is useful again is left out of the new table, so its time starts over.
         earlier, self._useless_since = self._useless_since, {}
         for placement, node, voters in self._ready_nodes():
             others = [each for each in voters if each != node]
             for each in others:
                 if self._is_useless(placement, each, node):
                     self._useless_since[each] = earlier.get(each, self._heard_at[each.host])
+
+            # Nothing is due if this node is already its slot's only voter. A standby that votes is in the middle of a
+            # takeover, which is finished without further conditions.
             is_interrupted = node.is_standby and node in voters
             is_due = voters != [node] and (is_interrupted or all(self._must_yield(each, now) for each in others))
             if is_due and placement.key not in self._running and len(self._running) < TAKEOVERS_MAX:

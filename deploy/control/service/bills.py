@@ -157,27 +157,37 @@ class Books:
 
     def bill(self, account: str, month: int, now: float, *, is_hourly: bool = False) -> dict[str, Any]:
         """Return the response of GetBill for an account, or for all if it is "". The present hour counts in full."""
+        # `unit` is the byte-seconds of a gigabyte-month in this month. The latest prices that were set by then apply.
         start, end = _start_of(month), min(_start_of(month + 1), (int(now) // 3600 + 1) * 3600)
         unit = GIGABYTE * (_start_of(month + 1) - start)
         since = max((name for name in self._names(PRICES) if name <= month_name(month)), default="")
         prices = self._get(PRICES, since) or Prices()
+
+        # These are the present sizes, by account and cluster. Each region's replica is billed.
         stored: dict[str, dict[str, int]] = {name.partition("/")[0]: {} for name in self._names(_MONTHS)}
         for key in self._names(SIZES):
             if size := self._get(SIZES, key):
                 stored.setdefault(size.account, {})[key] = size.size_bytes * size.region_count
+
         accounts, clusters, hours = [], [], []
         for name in [account] if account else sorted(stored):
+            # The size at the end of the month is the present size less the growth in later months.
             own, sizes = self._month(name, month), stored.get(name, {})
             later = [self._month(name, number).total for number in range(month + 1, month_of(now) + 1)]
             end_bytes = sum(sizes.values()) - sum(each.growth_bytes for each in later)
             line = _line(own.total, end_bytes, end - start, unit)
             accounts.append({"account": name, **line, **_costs(line, prices)})
+
+            # A cluster that has only stored data is listed in the current month, because only its present size is
+            # known.
             for key in sorted({*own.clusters, *(() if later else sizes)}):
                 work = _dpus(own.clusters.get(key, NO_WORK))
                 clusters.append({"account": name, "cluster": key, **work, "stored_bytes": sizes.get(key, 0)})
             if is_hourly:
+                # Hourly figures are kept only for the last days.
                 first = max(start, (int(now) // 86_400 - DAYS_KEPT + 1) * 86_400)
                 hours += [*self._hours(name, range(first // 3600, end // 3600), end_bytes, unit)][::-1]
+
         lines = {"accounts": accounts, "clusters": clusters, "hours": hours}
         return {"month": month_name(month), "until": _time(end), "prices": prices, **lines}
 

@@ -151,6 +151,9 @@ class ServiceClient:
         given = {member: value for member, value in members.items() if value is not None}
         for member in given.keys() & {"identifier", "clusterIdentifier"}:
             given[member] = cluster_id(str(given[member]))
+
+        # Members that the path names go there. The others form the body of a POST, or else the query string, in which
+        # AWS spells maxResults as max-results, but leaves tagKeys as it is.
         path = re.sub(r"\{(\w+)\}", lambda found: quote(str(given.pop(found[1])), safe=""), template)
         body = msgspec.json.encode(given) if method == "POST" else b""
         if given and not body:
@@ -159,6 +162,7 @@ class ServiceClient:
                 for member, value in given.items()
             }
             path += "?" + urlencode(query, doseq=True, quote_via=quote)
+
         url = self.addresses.api_url.rstrip("/")
         try:
             headers = sign_request(self.key_id, self.secret, self.addresses.region, method, url + path, body)
@@ -169,6 +173,9 @@ class ServiceClient:
         except (OSError, ValueError, http.client.HTTPException) as error:
             hint = _CA_HINT if isinstance(error, ssl.SSLCertVerificationError) else _START_HINT
             raise ServiceError(f"no valid response from the API at {url}: {error}", hint) from error
+
+        # A known phrase in the message gives a more specific hint than the status. Errors of AWS's own operations show
+        # their code, as in its clients.
         if response.status != 200:
             code = response.getheader("x-amzn-ErrorType", "")
             hint = _HINTS.get(response.status, "docs/reference/api.md describes each operation and its limits.")

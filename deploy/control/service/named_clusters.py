@@ -247,11 +247,16 @@ class NamedClusters:
 
     async def _create(self, request: model.CreateNamedCluster, caller: Caller) -> Cluster:
         caller.require("CreateCluster", self._settings.cluster_arn(caller.key.account, "*"))
+
+        # A retry of the request that created a cluster of this name returns that cluster.
         receipt = receipt_of(request, caller)
         for earlier, *_ in self._named(request.name, caller):
             if not is_retry(receipt, earlier.creation):
                 raise ApiError("ConflictException", f"cluster {request.name} already exists")
             return earlier
+
+        # A branch is cloned from the source's cluster in its first region. The caller must be allowed to clone every
+        # peer of the source.
         sources = self._find(request.source, "CreateClusterFromSource", caller) if request.source else []
         (region, *peer_regions), witness = self._layout(request, sources, caller)
         operations = self._operations_in(region)
@@ -260,6 +265,8 @@ class NamedClusters:
         source = next((each.identifier for each in sources if self._region(each) == region), "")
         if sources and not source:
             raise invalid(f"the first region of a branch must be one of {', '.join(map(self._region, sources))}")
+
+        # The request becomes an ordinary CreateCluster. It needs the permissions of each API call that it stands for.
         creation = model.CreateCluster(
             tags={NAME_TAG: request.name},
             deletion_protection_enabled=request.deletion_protection_enabled,
@@ -271,6 +278,8 @@ class NamedClusters:
                 self._require([new], action, caller)
             if witness:
                 self._require([new], "PutWitnessRegion", caller)
+
+            # Without a profile in the request, a branch has its source's, and a new cluster is PostgreSQL-compatible.
             profile = request.profile or (new.profile or self._settings.profile if source else "postgres")
             new = replace(
                 new, creation=receipt, profile=profile, peer_regions=tuple(peer_regions), witness_region=witness

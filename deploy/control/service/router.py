@@ -249,9 +249,10 @@ class Router:
             await connection.send(b"S")
         hello = await connection.client_hello()
         is_https = is_direct and bytes([len(ALPN)]) + ALPN.encode() not in _extension(hello, _ALPN)
-        client = replace(
-            client, protocol="https" if is_https else "direct_tls" if is_direct else "tls", received=connection.buffer
-        )
+        if is_https:
+            client = replace(client, protocol="https", received=connection.buffer)
+        else:
+            client = replace(client, protocol="direct_tls" if is_direct else "tls", received=connection.buffer)
         self._pending.leave(connection)
         try:
             await self._hand_over(server_name(hello), connection.socket, client)

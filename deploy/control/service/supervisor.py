@@ -591,7 +591,9 @@ class Supervisor:
         start = replace(start, applied_by=self.applied_by(record), peers=tuple(peers), limits=self.limits(record))
         start = replace(start, size_bytes=self.accounts.size(record.journal_key).size_bytes)
         node = config.node
-        key_numbers = (node.node_id if node.members else number,) if node.is_member else LEASED_NODES
+        key_numbers: Container[int] = LEASED_NODES
+        if node.is_member:
+            key_numbers = (node.node_id if node.members else number,)
         try:
             if (isolation := self._store.isolation) is not None:
                 config = isolation.node_config(

@@ -198,7 +198,10 @@ class Faults:
         else:
             fields = msgspec.structs.asdict(self.settings)
             active = {name: value for name, value in fields.items() if value and name != "added_ports"}
-            level = logging.WARNING if active.keys() - _TOPOLOGY else logging.INFO if seen_before else logging.DEBUG
+            if active.keys() - _TOPOLOGY:
+                level = logging.WARNING
+            else:
+                level = logging.INFO if seen_before else logging.DEBUG
             logger.log(level, "active faults: %s", active or "none")
 
 

@@ -278,6 +278,7 @@ def list_backup(address: str, as_json: bool) -> None:
     listing, check = read_sound(target := open_backup(address))
     found, losses = spans(listing), describe_losses(target, listing, check)
     byte_count = sum([item.byte_count for item in target.items("")])
+
     if as_json:
         report = {
             "spans": [span._asdict() for span in found],
@@ -290,6 +291,8 @@ def list_backup(address: str, as_json: bool) -> None:
         }
         click.echo(json.dumps(report))
         return
+
+    # The spans follow from the objects' names. They are called restorable only once a scrub has read the contents.
     if not found:
         click.echo("nothing can be restored")
     for span in found:
@@ -302,6 +305,8 @@ def list_backup(address: str, as_json: bool) -> None:
         click.echo("never read in full: `boreal data backup scrub TARGET` does that")
     for loss in losses:
         click.echo(f"warning: {loss}")
+
+    # The rest describes what the backup consists of, and which keys a restore needs.
     for base in listing.bases:
         kind = "base snapshot by range" if base.is_by_range else "base snapshot"
         click.echo(f"{kind} at {exact_time(base.commit_ts)} (position {base.position}), {base.byte_count} bytes")

@@ -232,6 +232,7 @@ def exit_with_status(found: FleetStatus, cluster: str | None, as_json: bool) -> 
         listing = table("host", "region", "zone", "address", "release", "state", "nodes")
         for each in found.hosts:
             host, nodes = each.host, str(each.node_count)
+            # The status of one cluster names its nodes on each host, instead of counting all nodes.
             if cluster is not None:
                 own = [node for node in found.placements[0].all_nodes if node.host == host.name]
                 nodes = ", ".join(f"{node.label} ({node.state})" for node in own)
@@ -240,6 +241,9 @@ def exit_with_status(found: FleetStatus, cluster: str | None, as_json: bool) -> 
                 host.name, host.region, host.zone, f"{host.address}:{host.port}", host.release, state, nodes
             )
         show(listing)
+
+        # Below the table come the scrubs of the nodes shown, then the warnings, and last the problems, which alone
+        # decide the exit status.
         shown = {node.identifier for placement in found.placements for node in placement.all_nodes}
         notes = [note for each in found.hosts for name, note in each.scrub.items() if cluster is None or name in shown]
         for line in scrub_lines([note.read_at for note in notes]):

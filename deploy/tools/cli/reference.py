@@ -97,14 +97,20 @@ def setting_meanings(settings: type) -> dict[str, str]:
 def _kind(hint: object) -> str:
     """Describe a type hint for the documentation, for example `integer ≥ 1` or `one of a, b`."""
     origin = typing.get_origin(hint)
+
+    # msgspec's constraints, `Annotated[int, Meta(ge=1)]`, become a range after the type. An upper bound comes with a
+    # lower one.
     if origin is typing.Annotated:
         inner, *metas = typing.get_args(hint)
         low, high = (
             next((getattr(meta, bound) for meta in metas if getattr(meta, bound, None) is not None), None)
             for bound in ("ge", "le")
         )
-        bounds = [f"{low} … {high}"] if high is not None else [f"≥ {low}"] if low is not None else []
-        return " ".join([_kind(inner), *bounds])
+        if high is not None:
+            return f"{_kind(inner)} {low} … {high}"
+        return _kind(inner) if low is None else f"{_kind(inner)} ≥ {low}"
+
+    # Containers and unions are described by their parts.
     if origin is typing.Literal:
         return "one of " * (len(typing.get_args(hint)) > 1) + ", ".join(_code(value) for value in typing.get_args(hint))
     if origin is dict:
@@ -129,14 +135,19 @@ The names that the setting `optimizations_off` accepts. See [how they are tested
 
 
 def _settings_table(models: Sequence[type[msgspec.Struct]], command: click.Command, *, stable: bool) -> str:
+    """Return the Markdown table of the stable settings in `models`, or of all the others."""
     meanings = {name: meaning for model in models for name, meaning in setting_meanings(model).items()}
     flags = {parameter.name: parameter.opts[0] for parameter in command.params}
     rows = []
     for field in (field for model in models for field in msgspec.structs.fields(model)):
         if (field.name in STABLE_SETTINGS) != stable:
             continue
+        # Only a fleet gives these to a node, so the node's own reference omits them.
         if field.name in FLEET_SETTINGS and models is SECTIONS:
             continue
+
+        # A mutable default has a factory instead of a value. A setting is also a flag if the command has one of its
+        # name.
         name, default = field.name, field.default_factory() if field.default is msgspec.NODEFAULT else field.default
         shown = ", ".join(default) if isinstance(default, tuple | dict) else default
         flag = f" Flag: {_code(flags[name])}." if name in flags else ""

@@ -496,7 +496,10 @@ def _summary(found: Response) -> dict[str, str]:
     from rich.filesize import decimal
 
     down = [each["region"] for each in found["regions"] if not each["isAvailable"]]
-    state = f"unavailable in {', '.join(down)}" if down else "awake" if found["isAwake"] else "asleep"
+    if down:
+        state = f"unavailable in {', '.join(down)}"
+    else:
+        state = "awake" if found["isAwake"] else "asleep"
     return {
         "name": found["name"] or "-",
         "regions": ", ".join(each["region"] for each in found["regions"]),

@@ -76,17 +76,17 @@ def find_target(
         if not is_dsql_only:
             warn_of_ignored_variables("a cluster is named")
         found = dataclasses.replace(discovery.in_fleet(cluster, data, user), database=database or Target.database)
-        if region is None:
-            return found
-        if region not in (places := found.places()):
-            raise CommandError(f"cluster {cluster} is not in {region}", f"Use --region {' or '.join(places)}.")
-        return dataclasses.replace(places[region], find_places=lambda target: {region: target})
+        return found if region is None else _in_region(found, cluster, region)
+
+    # Without a cluster, the options name one node. With a cluster, --data only said where to find the fleet.
     if region is not None:
         raise click.UsageError("--region requires the name of a cluster; `boreal cluster list` shows them")
     if len(urls) + has_address + (socket is not None) + (data is not None) > 1:
         raise click.UsageError("name the node in only one way: a URL, --host and --port, --socket, or --data")
     if (socket or data) and not is_dsql_only:
         warn_of_ignored_variables("an option names the node")
+
+    # libpq's variables complete a URL or an address. They are ignored for a socket or a directory.
     if urls or has_address:
         address = {name: str(value) for name, value in (("host", host), ("port", port)) if value is not None}
         target = from_parameters(parse_url(urls[0]) if urls else address, is_dsql_only=is_dsql_only)
@@ -97,6 +97,13 @@ def find_target(
     else:
         target = discovery.without_options(is_dsql_only=is_dsql_only)
     return dataclasses.replace(target, user=user or target.user, database=database or target.database)
+
+
+def _in_region(found: Target, cluster: str, region: str) -> Target:
+    """Narrow the target of a cluster to one of its regions. Raise CommandError if it is not there."""
+    if region not in (places := found.places()):
+        raise CommandError(f"cluster {cluster} is not in {region}", f"Use --region {' or '.join(places)}.")
+    return dataclasses.replace(places[region], find_places=lambda target: {region: target})
 
 
 @click.command()

@@ -305,6 +305,7 @@ def _report(data: bytes, text: str) -> None:
 
 def aligned(columns: Sequence[dict[str, Any]], rows: Sequence[Sequence[str | None]]) -> str:
     """Format a result in psql's aligned format, given pg8000's column descriptions. Lines have no trailing spaces."""
+    # A cell is the list of its lines. Widths are in terminal columns, of which a wide character takes two.
     cells = [[(value or "").expandtabs().split("\n") for value in row] for row in rows]
     names = [column["name"] for column in columns]
     widths = [
@@ -317,6 +318,7 @@ def aligned(columns: Sequence[dict[str, Any]], rows: Sequence[Sequence[str | Non
         left = int(spare * left_share)
         return " " * (left + 1) + text + " " * (spare - left)
 
+    # Headings are centered, and numbers are aligned right. A plus marks a value that continues on the next line.
     lines = ["|".join(pad(name, index, 0.5) + " " for index, name in enumerate(names))]
     lines.append("+".join("-" * (width + 2) for width in widths))
     for row in cells:

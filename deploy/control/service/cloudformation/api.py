@@ -200,6 +200,8 @@ class CloudFormation:
         return stack
 
     async def _read(self, request: OnStack, caller: Caller) -> Response:
+        """Answer an operation that changes nothing."""
+        # These requests name no stack.
         match request:
             case ListStacks(stack_status_filter=wanted):
                 stacks = [each for each in self._stacks(caller) if not wanted or each.status in wanted]
@@ -212,6 +214,8 @@ class CloudFormation:
                 }
             case GetTemplateSummary(template_body=str(body)):
                 return await self._compute(caller.key.account, partial(_template_summary, body))
+
+        # The others are about one stack, which must exist.
         stack = self._get(request, caller)
         match request:
             case DescribeStacks():
@@ -236,6 +240,8 @@ class CloudFormation:
             case DescribeChangeSet():
                 found = _change_set(stack, request)
                 return self._describe_definition(found.definition) | _describe_change_set(stack, found)
+
+        # GetTemplate and GetTemplateSummary remain. A stack that has only change sets has no template yet.
         if not stack.target:
             raise invalid(f"Stack:{stack.arn} is in {stack.status} state and has no template")
         body = self._tables.read(DEFINITIONS)[stack.target].body
@@ -261,9 +267,13 @@ class CloudFormation:
         }
 
     async def _define(self, request: Define, caller: Caller) -> Response:
+        """Answer CreateStack, UpdateStack or CreateChangeSet. A change set is only saved, and the others deploy."""
         proposal = request if isinstance(request, CreateChangeSet) else None
         creates = proposal.change_set_type == "CREATE" if proposal else isinstance(request, CreateStack)
         old = self._find(request, caller) if creates else self._get(request, caller)
+
+        # A retry gets its first response. A stack that exists cannot be created, except by a further change set while
+        # it is still in review.
         if old is not None:
             if (response := _earlier_response(old, request)) is not None:
                 return response
@@ -276,6 +286,8 @@ class CloudFormation:
         stack = old or Stack(
             _arn(caller, f"stack/{request.stack_name}/{uuid.uuid4()}"), request.stack_name, time.time()
         )
+
+        # As in AWS, an update without changes is an error, but a change set without any is saved, and shown as failed.
         previous = self._tables.read(DEFINITIONS).get(stack.current)
         definition, found = await self._compute(caller.key.account, partial(_check, request, stack, previous))
         changes = None if definition == previous else _changes(found)
@@ -284,6 +296,7 @@ class CloudFormation:
         arn = _arn(caller, f"changeSet/{proposal.change_set_name}/{uuid.uuid4()}") if proposal else None
 
         def decide(slot: str) -> Changes:
+            # The definition takes the lowest name that the stack is not using, so that names are reused.
             name = min({f"{slot}/{number}" for number in range(len(stack.definitions) + 1)} - stack.definitions)
             new = replace(stack, slot=slot)
             if proposal and arn:
@@ -363,9 +376,12 @@ def _receipt(request: Start) -> Receipt | None:
 
 
 def _check(request: Define, stack: Stack, previous: Definition | None) -> tuple[Definition, Plan]:
+    """Return the definition that a request asks for, and its plan. Raise ApiError if it is invalid."""
     body = previous.body if previous and request.use_previous_template else request.template_body
     if body is None or (request.use_previous_template and request.template_body is not None):
         raise invalid("either TemplateBody or, for an update, UsePreviousTemplate is required")
+
+    # A parameter has the value in the request, or its previous value if the request says so, or else its default.
     template, earlier = read_template(body), previous.parameters if previous else {}
     given = {name: each.default for name, each in template.parameters.items()}
     for each in request.parameters:
@@ -375,9 +391,13 @@ def _check(request: Define, stack: Stack, previous: Definition | None) -> tuple[
     values = {name: value for name, value in given.items() if value is not None}
     if missing := sorted(given.keys() - values):
         raise invalid(f"Parameters: [{', '.join(missing)}] must have values")
+
+    # All parameters share one limit on the work of checking them.
     steps_left = CHECK_STEPS_MAX
     for name, value in values.items():
         steps_left -= template.parameters[name].check(name, value, steps_left)
+
+    # An update without tags keeps the previous ones, whereas an empty list removes them.
     tags = previous.tags if previous and request.tags is None else {tag.key: tag.value for tag in request.tags or ()}
     no_echo = [name for name, each in template.parameters.items() if each.no_echo]
     definition = Definition(body, values, tags, no_echo, template.description)
@@ -451,7 +471,10 @@ def _changes(found: Plan) -> list[dict[str, Any]]:
 
 
 def _describe_change_set(stack: Stack, found: ChangeSet) -> Response:
-    outcome = "IN_PROGRESS" if stack.is_running else "FAILED" if "ROLLBACK" in stack.status else "COMPLETE"
+    if stack.is_running:
+        outcome = "IN_PROGRESS"
+    else:
+        outcome = "FAILED" if "ROLLBACK" in stack.status else "COMPLETE"
     response = {
         "ChangeSetId": found.arn,
         "ChangeSetName": found.name,

@@ -157,6 +157,8 @@ def parse_template(body: str) -> Template:
 def _plain(node: yaml.Node) -> Any:
     """Return strings, lists and dictionaries, with functions in their long form."""
     value, kind = node.value, node.tag.removeprefix("tag:yaml.org,2002:")
+
+    # Scalars stay text, as CloudFormation treats them, and only Booleans get one spelling. Null members are left out.
     if isinstance(node, yaml.MappingNode):
         members = {key.value: _plain(each) for key, each in value if isinstance(key, yaml.ScalarNode)}
         if len(members) < len(value):
@@ -168,6 +170,8 @@ def _plain(node: yaml.Node) -> Any:
         value = _text(value.lower() in ("true", "yes", "on"))
     elif "{{resolve:" in value:
         raise invalid("dynamic references ({{resolve:...}}) are not supported")
+
+    # A tag is the short form of a function: `!Sub x` means `{"Fn::Sub": x}`. Ref and Condition have no prefix.
     if kind.startswith("!"):
         return {kind[1:] if kind in ("!Ref", "!Condition") else _supported(f"Fn::{kind[1:]}"): value}
     if kind not in ("map", "seq", "str", "bool", "int", "float", "timestamp", "value", "null"):
@@ -232,7 +236,9 @@ class Evaluator:
 
     def _apply(self, name: str, argument: Any) -> Any:
         """Apply a function. Results that are copies pass through `evaluate`, which counts their size."""
+        # Each pattern also checks the arguments, so invalid ones match no case and reach the last line.
         match name.removeprefix("Fn::"), argument:
+            # References: to a parameter, or to a resource, whose own Ref is stored like an attribute.
             case "Ref", str(target):
                 variables = self._variables
                 return self.evaluate(variables[target] if target in variables else self._attribute(target, "Ref"))
@@ -240,6 +246,8 @@ class Evaluator:
                 return self._apply(name, path.split(".", 1))
             case "GetAtt", [str(resource), str(attribute)] if attribute != "Ref":
                 return self.evaluate(self._attribute(resource, attribute))
+            # Conditions. Truth values are text, like all scalars. Only If gets its arguments unevaluated, so that the
+            # branch that is not taken cannot fail.
             case "Condition", str(condition):
                 return _text(self.holds(condition))
             case "If", [str(condition), if_true, if_false]:
@@ -252,12 +260,14 @@ class Evaluator:
                 return _text(not self.is_true(test))
             case "And" | "Or", [_, *_]:
                 return _text((all if name == "Fn::And" else any)(map(self.is_true, argument)))
+            # A lookup in a mapping or a list has no default, so a missing key or index is an error.
             case "FindInMap", [str(mapping), str(first), str(second)]:
                 if (found := self._template.mappings.get(mapping, {}).get(first, {}).get(second)) is None:
                     raise invalid(f"Template error: the mapping {mapping} has no value for the keys of Fn::FindInMap")
                 return self.evaluate(found)
             case "Select", [str(index), list(items)] if index in map(str, range(len(items))):
                 return items[int(index)]
+            # Text. The separators of Join can be far longer than its arguments, so they are counted before it runs.
             case "Split", [str(separator), str(text)] if separator:
                 return self.evaluate(text.split(separator))
             case "Join", [str(separator), list(items)] if all(isinstance(each, str) for each in items):
