@@ -82,6 +82,7 @@ lint: docs
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	$(BIN)/python -m tests.docs.vocabulary
+	$(BIN)/python -m tests.docs.readability
 	$(BIN)/lint-imports --no-cache --no-logo
 	$(BIN)/mypy
 
