@@ -31,7 +31,11 @@ _waiting: list[tuple[type, str, _CheckedMethod]] = []
 
 def checked_by(check: Callable[..., Check]) -> Callable[[_Method], _Method]:
     """Attach a check to a plain method: not a coroutine, a generator or a property. The check must change nothing."""
-    return lambda method: cast(_Method, _CheckedMethod(method, check))
+
+    def decorate(method: _Method) -> _Method:
+        return cast(_Method, _CheckedMethod(method, check))
+
+    return decorate
 
 
 def enable() -> None:
