@@ -120,7 +120,7 @@ class Fairness:
         for number in list(self.held):
             self._timers[number].cancel()
             self._release_one(number)
-        assert not self._held_bytes, "the size of the delayed proposals is miscounted"
+        assert not self._held_bytes, "only delayed proposals are counted"
 
     def _release_one(self, number: int) -> None:
         """End the delay of one proposal, and pass it on to the queue."""

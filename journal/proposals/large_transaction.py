@@ -74,7 +74,7 @@ async def renew(adjudicator: Adjudicator, header: Proposal, staged: StagedFragme
     while True:
         try:
             next(steps)
-        except StopIteration as end:
+        except StopIteration as end:  # The generator's result is in the exception.
             return int(end.value)
         await asyncio.sleep(0)
 

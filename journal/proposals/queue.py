@@ -170,14 +170,12 @@ class ProposalQueue:
     def _check_next_entry(self) -> Check:
         assert self._consensus.is_leader, "only the leader orders entries"
         entry = yield
-        assert self.bytes_count == sum(len(each.data) for each in self.waiting), "the queue's size is miscounted"
+        assert self.bytes_count == sum(len(each.data) for each in self.waiting), "the count is the queue's size"
         if entry is not None:
-            assert not self._transfer.holding, "the successor could never reach the end of the log"
+            assert not self._transfer.holding, "nothing is ordered during a transfer"
             proposals, callbacks, _ = self._batch
-            assert len(callbacks) == len(proposals or ()), "a verdict would go to the wrong proposer"
-            assert len(callbacks) == 1 or not any(each.fragments for each in proposals or ()), (
-                "a large event is not alone"
-            )
+            assert len(callbacks) == len(proposals or ()), "each proposal has its own callback"
+            assert len(callbacks) == 1 or not any(each.fragments for each in proposals or ()), "a large one is alone"
 
     @checked_by(_check_next_entry)
     def next_entry(self) -> bytes | None:
@@ -260,11 +258,11 @@ class ProposalQueue:
         return encode_block(self._settings.node, timestamp, data, [], conclusion=conclusion)
 
     def _check_on_ordered(self, index: int, term: int) -> Check:
-        assert index > self._consensus.committed_index, "the entry could be applied before its callbacks are known"
+        assert index > self._consensus.committed_index, "the callbacks are known before the entry can be applied"
         _, _, timestamp = self._batch
         assert all(each.timestamp < timestamp for each in self.ordered.values()), "batch timestamps only grow"
         yield
-        assert self._late is None, "a configuration is in the log, but not in effect"
+        assert self._late is None, "a configuration in the log is in effect"
 
     @checked_by(_check_on_ordered)
     def on_ordered(self, index: int, term: int) -> None:
@@ -292,7 +290,7 @@ class ProposalQueue:
         This node may have led the earlier term too. The items must not be ordered now, because a peer that applies the
         new term's first entry without having seen its proposal concludes that the proposal will never be ordered.
         """
-        assert term > self.term, "the Raft term has gone back"
+        assert term > self.term, "terms only grow"
         self.term = term
         forwarded = [each for each in self.waiting if each.origin]
         if not forwarded:
@@ -335,7 +333,10 @@ class ProposalQueue:
             has_room = space.left_bytes > 0 and space.disk_bytes > 2 * self._machine.staging.bytes_count
 
             # Membership changes and abandonments are tiny, and may be what ends the shortage.
-            if item.late is not None or has_room or not isinstance(content := decode_entry(item.data), Fragment):
+            if item.late is not None or has_room:
+                return True
+            content = decode_entry(item.data)
+            if not isinstance(content, Fragment):
                 return True
             writes = decode_writes(content.packed)
 

@@ -31,6 +31,8 @@ def retrying(propose: Propose) -> Propose:
 
         def answer(verdict: Verdict) -> None:
             nonlocal deadline
+
+            # Only this verdict proves that the proposal is not in the log. After the deadline it is passed on too.
             if verdict.outcome is Outcome.NOT_LEADER:
                 loop = asyncio.get_running_loop()
                 deadline = deadline or loop.time() + LEADER_SECONDS_MAX

@@ -107,8 +107,8 @@ class TransactionIds:
     def _check_next(self) -> Check:
         last_before_us = self._last_us
         txid = yield
-        assert txid >> NODE_BITS > last_before_us, "an id would be used twice"
-        assert self._reserve is None or txid >> NODE_BITS <= self._reserved_us, "a restart could use the id again"
+        assert txid >> NODE_BITS > last_before_us, "ids only grow"
+        assert self._reserve is None or txid >> NODE_BITS <= self._reserved_us, "the durable mark covers every id"
 
     @checked_by(_check_next)
     def next(self) -> int:
@@ -253,6 +253,8 @@ class IdMark:
             self._file.fsync()
         except OSError as error:
             raise NodeFatal(f"cannot write {self._path}: {error}") from error
+
+        # The slots alternate only after a success, so the newest durable mark is never overwritten.
         self._next = 1 - self._next
         self.us = us
 

@@ -57,14 +57,6 @@ class _Asked(NamedTuple):
     waiter: _Waiter
 
 
-class _Answered(NamedTuple):
-    """Reads that know their index, and wait until this node has applied it."""
-
-    term: int
-    raft_index: int
-    waiters: list[_Waiter]
-
-
 class _UnconfirmedRequest(NamedTuple):
     """A ReadIndex request that waits on the leader until a majority has confirmed the leadership."""
 
@@ -122,7 +114,7 @@ class ReadBarriers:
         # Start at the clock, so that a response meant for an earlier process of this node cannot match a new request.
         self._number = clock.wall_us()
         self._asks: asyncio.TimerHandle | None = None  # for `_ask_collected`
-        self._waiting: list[_Answered] = []
+        self._waiting: list[tuple[int, int, list[_Waiter]]] = []  # with the term and index that they wait for
 
         # The leader's side.
         self._unconfirmed: list[_UnconfirmedRequest] = []
@@ -152,7 +144,7 @@ class ReadBarriers:
                 self._wait_for(term, index, [self._waiter(callback, accept)])
             return
 
-        # The read cannot join a request that has already left, whose answer may miss a commit acknowledged since.
+        # The read waits for the next request. The answer to one that has left may miss a commit acknowledged since.
         if len(self._collecting) >= WAITERS_MAX:
             callback(Verdict(Outcome.OVERLOADED, reason=f"{WAITERS_MAX} reads are waiting for the leader"))
             return
@@ -183,7 +175,9 @@ class ReadBarriers:
 
     def _check_progressed(self) -> Check:
         yield
-        assert not any(self._has_applied(term, index) for term, index, _ in self._waiting), "a read was not woken"
+        assert not any(self._has_applied(term, index) for term, index, _ in self._waiting), (
+            "no read waits for an applied entry"
+        )
 
     @checked_by(_check_progressed)
     def progressed(self) -> None:
@@ -245,7 +239,7 @@ class ReadBarriers:
         for term, index, waiters in waiting:
             remaining = self._expire(waiters, due, refused)
             if remaining:
-                self._waiting.append(_Answered(term, index, remaining))
+                self._waiting.append((term, index, remaining))
 
     def stop(self, reason: str) -> None:
         """Reject all waiting reads with `reason`."""
@@ -272,6 +266,8 @@ class ReadBarriers:
         """
         if len(self._outstanding) >= OUTSTANDING_MAX or self._asks is not None:
             return
+
+        # A lone read is not delayed. Under load, the spacing lets many reads share a request.
         wait = self._asked_at + SPACING_SECONDS - self._loop.time() if self._outstanding else 0.0
         if wait <= 0:
             self._ask()
@@ -289,8 +285,8 @@ class ReadBarriers:
         number_before, collected = self._number, {id(waiter) for waiter in self._collecting}
         yield
         numbers = [number for number, waiter in self._asked if id(waiter) in collected]
-        assert all(number > number_before for number in numbers), "a read has joined a request that left before it"
-        assert len(numbers) + len(self._collecting) == len(collected), "a read was lost, or would be answered twice"
+        assert all(number > number_before for number in numbers), "a read's request leaves after the read began"
+        assert len(numbers) + len(self._collecting) == len(collected), "each read is in exactly one list"
 
     @checked_by(_check_ask)
     def _ask(self, *, of_leader: bool = False) -> None:
@@ -331,7 +327,7 @@ class ReadBarriers:
                     self._loop.call_soon(waiter.callback, None)
             waiters = [waiter for waiter in waiters if waiter.accept is None]
         if waiters:
-            self._waiting.append(_Answered(term, index, waiters))
+            self._waiting.append((term, index, waiters))
 
     def _release(self, waiters: list[_Waiter]) -> None:
         """Let reads proceed, in callbacks of their own, so that no statement runs inside the applier."""
@@ -403,8 +399,8 @@ class ReadBarriers:
         consensus = self._consensus
         assert bool(index) != bool(refused), "an answer has either an index or a reason"
         if index and consensus.is_leader:
-            assert consensus.has_committed_in_term, "the leader does not know yet what is committed"
-            assert index >= consensus.committed_index, "the read could miss a commit"
+            assert consensus.has_committed_in_term, "a leader answers only when it knows what is committed"
+            assert index >= consensus.committed_index, "the answer covers every commit"
         yield
 
     @checked_by(_check_answer)

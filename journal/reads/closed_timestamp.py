@@ -41,8 +41,8 @@ class ClosedTimestamp:
     def _check_promised(self, index: int, closed_us: int) -> Check:
         before_us = self.closed_us
         yield
-        assert self.closed_us >= before_us, "the closed timestamp has gone back"
-        assert self.closed_us == before_us or index <= self._applied(), "events at or below it may still come"
+        assert self.closed_us >= before_us, "the closed timestamp only advances"
+        assert self.closed_us == before_us or index <= self._applied(), "a promise holds only once its entry is applied"
         assert all(earlier < later for (_, earlier), (_, later) in pairwise(self._promises))
 
     @checked_by(_check_promised)
@@ -76,6 +76,8 @@ class ClosedTimestamp:
         if not promises:
             return
         applied = self._applied()
+
+        # A promise takes effect with its entry, because the events up to that entry may lie below its timestamp.
         while promises and promises[0][0] <= applied:
             _, closed_us = promises.popleft()
             self.closed_us = max(self.closed_us, closed_us)

@@ -84,11 +84,11 @@ class InFlight:
             insort(self._keys, (key, self._number))
 
     def _check_finish(self, snapshot: int, *, is_exact: bool = True) -> Check:
-        assert self.entries[0].snapshot is None, "an entry would finish twice"
-        assert self.entries[0].number + len(self.entries) - 1 == self._number, "the entries in flight have a gap"
-        assert snapshot >= self.snapshot, "a later entry would have an earlier snapshot"
+        assert self.entries[0].snapshot is None, "an entry finishes once"
+        assert self.entries[0].number + len(self.entries) - 1 == self._number, "the entries in flight have no gap"
+        assert snapshot >= self.snapshot, "a later entry has no earlier snapshot"
         yield
-        assert self.entries or not self._keys, "a key has outlived its entry"
+        assert self.entries or not self._keys, "keys leave with their entry"
 
     @checked_by(_check_finish)
     def finish(self, snapshot: int, *, is_exact: bool = True) -> None:

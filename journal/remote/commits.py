@@ -100,6 +100,7 @@ class Commits:
 
     def propose(self, proposal: Proposal, callback: Callback) -> None:
         """Submit a proposal. `callback(verdict)` runs later on the event loop, never from within this call."""
+        # The limits bound this node's memory while no member answers. The size of an entry is the member's setting.
         data, status = encode_proposal(proposal), self.links.status
         if len(self.undecided) >= PROPOSALS_MAX or self.bytes_count >= BYTES_MAX:
             reason = f"{len(self.undecided)} proposals are waiting for a verdict"
@@ -189,17 +190,21 @@ class Commits:
             self._answer(request, verdict)
 
     def _check_answer(self, request: _Request, verdict: Verdict) -> Check:
-        assert request.txid in self.undecided, "a request would be answered twice"
-        assert not (request.is_in_doubt and verdict.outcome in REFUSALS), "an earlier attempt may have committed"
-        assert self._receiver.has(verdict.position), "COMMITTED would precede the event"
+        assert request.txid in self.undecided, "a request is answered once"
+        assert not (request.is_in_doubt and verdict.outcome in REFUSALS), (
+            "a request that may have committed is not refused"
+        )
+        assert self._receiver.has(verdict.position), "the event precedes COMMITTED"
         yield
-        assert bool(self.undecided) == bool(self.bytes_count), "the size of the requests is miscounted"
-        assert self.undecided or not self.proposed, "a proposal has outlived its request"
+        assert bool(self.undecided) == bool(self.bytes_count), "only open requests are counted"
+        assert self.undecided or not self.proposed, "a proposal ends with its request"
 
     @checked_by(_check_answer)
     def _answer(self, request: _Request, verdict: Verdict) -> None:
         """End a request: release what it holds, and pass its verdict on."""
         self.bytes_count -= len(request.data)
+
+        # One transaction can have several requests open, for example if its caller repeats it.
         count = self.undecided.pop(request.txid)
         if count > 1:
             self.undecided[request.txid] = count - 1
@@ -281,7 +286,7 @@ class _FragmentSender:
 
     def _on_verdict(self, verdict: Verdict) -> None:
         """Handle the verdict of a STAGE request, and continue with what has waited for it."""
-        assert self._is_sending, "a request was answered twice"
+        assert self._is_sending, "a request is answered once"
         self._is_sending = False
         if not verdict.committed:  # without its proposal, the transaction certainly does not commit
             self._refusal = Verdict(Outcome.NOT_LEADER, reason=verdict.reason) if verdict is _LOST else verdict
@@ -309,7 +314,7 @@ class _FragmentSender:
 
     async def submit(self, proposal: Proposal) -> Verdict:
         """Submit the transaction's proposal and wait for its verdict."""
-        assert not self._is_sending, "the proposal could overtake its fragments"
+        assert not self._is_sending, "the fragments precede the proposal"
         verdict, data = self._refusal, encode_proposal(proposal)
         if verdict is None:
             decided: asyncio.Future[Verdict] = result_of(

@@ -190,7 +190,7 @@ class FeedServer:
         end = self._machine.frontier.position
         positions = [each.position for each in events]
         assert positions == [*range(end - len(events) + 1, end + 1)], "a batch has no gap, and ends at the frontier"
-        assert self.receivers.keys() <= self.trees.places.keys(), "a receiver would get no deliveries"
+        assert self.receivers.keys() <= self.trees.places.keys(), "every receiver gets deliveries"
         yield
 
     @checked_by(_check_published)

@@ -64,6 +64,8 @@ class InFlightServer:
 
         def done(_: Verdict | None) -> None:
             snapshots = []
+
+            # The gateway finishes its entries in order, so the list ends at the first without an exact snapshot.
             for entry in entries:
                 if entry is None or entry.snapshot is None or not entry.is_exact:
                     break

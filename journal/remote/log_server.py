@@ -35,6 +35,7 @@ class LogServer:
         endpoint.serve(RECORDS, self._on_request)
 
     def _on_request(self, channel: Channel, request: Find | Records, reply: Reply) -> None:
+        """Queue a request as background work, so that reading the past does not delay commits."""
         if self._count >= REQUESTS_MAX:
             reply(None)
             return
@@ -66,7 +67,7 @@ class LogServer:
             return
 
         # Without an answer, the reader repeats its request.
-        assert self._count > 0, "a request would be answered twice"
+        assert self._count > 0, "a request is answered once"
         self._count -= 1
         reply(answer)
 

@@ -174,6 +174,7 @@ class MemberPort:
         def answer(verdict: Verdict) -> None:
             reply(Decided(verdict, self._machine.frontier.position))
 
+        # A large transaction first waits for the storage views, which takes a task.
         if not proposal.fragments:
             self._replica.propose(proposal, answer)
         elif not self._spawn(self._conclude(proposal, answer)):
@@ -193,7 +194,8 @@ class MemberPort:
 
         def ended(task: asyncio.Task[None]) -> None:
             self._tasks_count -= 1
-            if not task.cancelled() and (error := task.exception()) is not None:
+            error = None if task.cancelled() else task.exception()
+            if error is not None:
                 self._lifetime.fail(error)  # Nothing awaits the task, so the error would be lost.
 
         if self._tasks_count >= TASKS_MAX or not self._lifetime.running:

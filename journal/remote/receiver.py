@@ -62,12 +62,6 @@ Reached = Callable[[bool], None]
 """Receives True once the subscriber has a position, or False if the wait has ended without it."""
 
 
-class _Waiter(NamedTuple):
-    position: int
-    deadline: float
-    done: Reached
-
-
 class _Batch(NamedTuple):
     """Small events that the subscriber has been given, and the position before them."""
 
@@ -136,7 +130,7 @@ class FeedReceiver:
         self._fragments: dict[int, int] = {}  # the number of fragments given to `_ahead`, by transaction id
         self._is_fetching = False
 
-        self._waiters: list[_Waiter] = []
+        self._waiters: list[tuple[int, float, Reached]] = []  # (position, deadline, callback)
         self._stalled_at: tuple[int, int] | None = None  # (position, part) at the last tick
         self._stalled_ticks = 0
         # For each running `events`: its interest, and the latest batches.
@@ -213,6 +207,7 @@ class FeedReceiver:
 
     def _narrow(self) -> None:
         """Drop what is no longer needed from the interest, at most once in `NARROW_TICKS`. Called in every tick."""
+        # A change restarts the feed, and what was dropped may soon be needed again, so narrowing is not hurried.
         self._wide_ticks += 1
         if self._wide_ticks >= NARROW_TICKS and self._live is not None:
             self._wide_ticks = 0
@@ -395,10 +390,10 @@ class FeedReceiver:
 
         # One timer serves all positions. When it has checked its own, it starts again for the highest.
         if not self._awaited:
-            self._lifetime.later(RELAY_SECONDS, partial(self._check_relay, self._round, position))
+            self._lifetime.later(RELAY_SECONDS, partial(self._on_relay_timer, self._round, position))
         self._awaited = max(self._awaited, position)
 
-    def _check_relay(self, began: int, position: int) -> None:
+    def _on_relay_timer(self, began: int, position: int) -> None:
         """Leave the relay if it has not delivered `position` in time. `began` is the round that set the timer."""
         if began == self._round:
             awaited, self._awaited = self._awaited, 0
@@ -435,7 +430,7 @@ class FeedReceiver:
             self._in_turn(events[0].position - 1, partial(self._take_events, channel, events))
 
     def _take_events(self, channel: Channel, events: list[Event]) -> None:
-        # A page has included some of these events. Reading again finds out what is still missing.
+        # If a page has included some of these events, reading again finds out what is still missing.
         if events[0].position != self.frontier.position + 1:
             self._read(channel)
         elif events[0].more:
@@ -532,11 +527,13 @@ class FeedReceiver:
 
     def _check_advance(self, last: Event) -> Check:
         assert not last.more, "the frontier moves only over complete events"
-        assert not self._part, "an event has arrived before the rest of a large one"
-        assert last.position > self.frontier.position, "an event was delivered twice"
+        assert not self._part, "no event passes the rest of a large one"
+        assert last.position > self.frontier.position, "no event is delivered twice"
         assert last.commit_ts > self.frontier.commit_ts, "commit timestamps increase with the position"
         yield
-        assert all(waiter.position > last.position for waiter in self._waiters), "a waiter was not woken"
+        assert all(position > last.position for position, _, _ in self._waiters), (
+            "those who waited for the event are woken"
+        )
 
     @checked_by(_check_advance)
     def _advance(self, last: Event) -> None:
@@ -598,7 +595,7 @@ class FeedReceiver:
     def wait(self, position: int, done: Reached, deadline: float = float("inf")) -> None:
         """Call `done` when the subscriber has `position`, which it lacks now, or at `deadline` (event loop time)."""
         if self._lifetime.running:
-            self._waiters.append(_Waiter(position, deadline, done))
+            self._waiters.append((position, deadline, done))
         else:
             self._lifetime.loop.call_soon(done, False)
 
@@ -623,8 +620,9 @@ class FeedReceiver:
         """End the waits for which `is_due(position, deadline)` holds. Their callbacks run later, outside the feed."""
         waiters, self._waiters = self._waiters, []
         for waiter in waiters:
-            if is_due(waiter.position, waiter.deadline):
-                self._lifetime.loop.call_soon(waiter.done, is_reached)
+            position, deadline, done = waiter
+            if is_due(position, deadline):
+                self._lifetime.loop.call_soon(done, is_reached)
             else:
                 self._waiters.append(waiter)
 

@@ -118,15 +118,15 @@ class RelayTrees:
 
     def _check_trees(self, *arguments: object) -> Check:
         yield
-        assert all(self.places.get(place.channel) is place for place in self.direct), "a removed receiver is still fed"
+        assert all(self.places.get(place.channel) is place for place in self.direct), "a removed receiver is not fed"
         for place in self.places.values():
             assert len(place.below) <= FANOUT
-            assert all(each.relay is place for each in place.below), "a receiver is below two relays"
+            assert all(each.relay is place for each in place.below), "a receiver is below one relay"
             if place.relay is None:
-                assert place in self.direct, "nothing feeds this receiver"
+                assert place in self.direct, "the member feeds a receiver that has no relay"
             else:
-                assert self.places.get(place.relay.channel) is place.relay, "the receiver's relay is gone"
-                assert place in place.relay.below, "the relay's route lacks this receiver"
+                assert self.places.get(place.relay.channel) is place.relay, "a relay is still a receiver"
+                assert place in place.relay.below, "a relay's route has all its receivers"
 
     @checked_by(_check_trees)
     def add(self, channel: Channel, interest: Interest, address: Peer | None) -> None:

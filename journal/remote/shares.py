@@ -229,6 +229,7 @@ class Divider:
         if self.interests[share].ranges is None:
             return load(index)
 
+        # All shares are made in one pass. Ranges without writes in the fragment get only the common ones.
         packed = self._fragments.get(index)
         if packed is None:
             if len(self._fragments) >= _FRAGMENTS_KEPT:

@@ -46,7 +46,10 @@ class SqlNodeServices:
             for peer in transport.peers
             if transport.runs_sql_at(peer.name) and transport.region_of(peer.name) == region
         ]
-        if transport.runs_sql and transport.region == region and (own := transport.own_membership()) is not None:
+
+        # This member is not among its own peers.
+        own = transport.own_membership()
+        if transport.runs_sql and transport.region == region and own is not None:
             peers.append(own.peer)
         return {peer.name: peer for peer in peers}
 

@@ -147,10 +147,10 @@ class Applier:
         index_before, before = self.index, self._machine.frontier
         yield
         after = self._machine.frontier
-        assert self.index >= index_before, "an entry would be applied twice"
-        assert after.position >= before.position, "the frontier has gone back"
+        assert self.index >= index_before, "no entry is applied twice"
+        assert after.position >= before.position, "the frontier only advances"
         assert (after.position > before.position) == (after.commit_ts > before.commit_ts), "timestamps follow positions"
-        assert all(index > self.index for index in self._queue.ordered), "an applied batch could be answered again"
+        assert all(index > self.index for index in self._queue.ordered), "an applied batch is not answered again"
 
     @checked_by(_check_apply)
     def apply(self) -> None:
@@ -230,14 +230,16 @@ class Applier:
     def _check_apply_entry(self, index: int, ordered: Ordered | None) -> Check:
         consensus, machine = self._consensus, self._machine
         assert index == self.index + 1, "entries are applied in order"
-        assert index <= max(consensus.committed_index, consensus.fast_commit_index()), "the entry is not committed"
-        assert index <= self._log.durable_index, "the entry is not on this node's disk"
+        assert index <= max(consensus.committed_index, consensus.fast_commit_index()), (
+            "only committed entries are applied"
+        )
+        assert index <= self._log.durable_index, "only entries on this node's disk are applied"
         assert self._log.term_of(index) >= self.term, "terms never decrease along the log"
-        assert not self.is_suspended, "a feed or a repair is working on the events"
-        assert self._large is None, "the entry would overtake a large event"
+        assert not self.is_suspended, "nothing is applied while a feed or a repair works on the events"
+        assert self._large is None, "no entry passes a large event"
         yield
         is_published = machine.frontier.position == machine.adjudicator.position
-        assert is_published or self._large is not None, "a verdict has preceded its event"
+        assert is_published or self._large is not None, "an event is published before its verdict"
 
     @checked_by(_check_apply_entry)
     def _apply_entry(self, index: int, ordered: Ordered | None) -> bool:
@@ -321,8 +323,8 @@ class Applier:
 
     def continue_after(self, index: int, term: int) -> None:
         """Resume after entry `index`, up to which a feed has supplied all events."""
-        assert self.is_suspended, "entries were applied during a catch-up"
-        assert self._large is None, "a catch-up began in the middle of a large event"
+        assert self.is_suspended, "no entry is applied during a catch-up"
+        assert self._large is None, "no catch-up begins in the middle of a large event"
 
         # The feed has delivered events without their entries, so the state just after each entry is not known.
         self.index = index
@@ -352,7 +354,7 @@ class Applier:
             return
 
         # The event is complete, so its entry counts as applied, with the same bookkeeping as in `apply`.
-        assert self._machine.frontier.position == verdict.position, "COMMITTED would precede the event"
+        assert self._machine.frontier.position == verdict.position, "the event precedes COMMITTED"
         self._large = None
         self._will_write_behind()
         self.index += 1

@@ -100,7 +100,7 @@ class LogCompactor:
             async with self.lock:
                 await self._loop.run_in_executor(None, self._events.fsync)
         except NodeFatal as error:
-            self._lifetime.fail(error)
+            self._lifetime.fail(error)  # Nothing awaits this task, and a failed fsync must not go unnoticed.
         finally:
             self._busy = False
 
@@ -147,8 +147,8 @@ class LogCompactor:
             # Entries may go only now that a durable snapshot says that a restart does not need them.
             if compacts and self._lifetime.running:
                 kept_from = self._compaction_index(state.raft_index, staged_from, for_peers=not is_forced)
-                assert kept_from <= state.raft_index, "compaction would pass the snapshot"
-                assert not state.staged_from or kept_from < state.staged_from, "compaction would drop a fragment"
+                assert kept_from <= state.raft_index, "compaction never passes the snapshot"
+                assert not state.staged_from or kept_from < state.staged_from, "compaction keeps undecided fragments"
                 self._log.compact(kept_from)
         finally:
             self._busy = False
@@ -170,8 +170,7 @@ class LogCompactor:
     @property
     def removable_through(self) -> int:
         """Return the commit timestamp (µs) up to which the journal no longer needs events."""
-        # Verdicts depend on the events of the conflict window, except those up to a floor (PROOFS.md, "Removed
-        # events").
+        # Verdicts depend on the events of the conflict window, except those up to a floor (see PROOFS.md).
         return max(self._events.commit_ts - self.kept_us, self._machine.adjudicator.floor)
 
     @property

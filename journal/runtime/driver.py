@@ -116,7 +116,7 @@ class Driver:
 
     async def close(self) -> None:
         """Wait for any fsync in flight, then close the synchronizer."""
-        # The kernel or a thread is still using the log's file, which the caller will close next.
+        # The caller will close the log's file next, which an fsync in flight is still using.
         if self.is_synchronizing:
             self._synchronization_ended = self._loop.create_future()
             await self._synchronization_ended
@@ -301,7 +301,7 @@ class Driver:
 
     def _check_write(self, *, may_block: bool) -> Check:
         assert not self.is_synchronizing, "at most one fsync is in flight"
-        assert self._log.dirty, "the fsync would have nothing to store"
+        assert self._log.dirty, "an fsync has something to store"
         yield
         assert self.is_synchronizing == self._log.dirty, "the log is dirty exactly until its fsync has ended"
 
@@ -324,9 +324,9 @@ class Driver:
             self._synchronizing_since = began
 
     def _check_synchronized(self, error: OSError | None) -> Check:
-        assert self.is_synchronizing, "an fsync has ended twice"
+        assert self.is_synchronizing, "an fsync ends once"
         yield
-        assert error is None or not self._lifetime.running, "a failed fsync must stop the node"
+        assert error is None or not self._lifetime.running, "a failed fsync stops the node"
 
     @checked_by(_check_synchronized)
     def _synchronized(self, error: OSError | None) -> None:
@@ -336,13 +336,13 @@ class Driver:
         self.synchronizations.observe(took)
         self._usual_seconds += (took - self._usual_seconds) / _AVERAGED_COUNT
 
-        # The replica has stopped meanwhile, and `close` may be waiting for the file.
+        # If the replica has stopped meanwhile, `close` may be waiting for the file.
         if not self._lifetime.running:
             if self._synchronization_ended is not None:
                 self._synchronization_ended.set_result(None)
             return
 
-        # The kernel may have dropped the unwritten pages, so a second fsync could succeed without storing them.
+        # A failed fsync is not repeated: the kernel may have dropped the pages, and would then report success.
         if error is not None:
             reason = f"Raft log: cannot fsync {self._log.path}, so its contents are unknown: {error}"
             self._lifetime.fail(NodeFatal(reason))
@@ -362,9 +362,9 @@ class Driver:
         self.run_iteration()
 
     def _check_release(self) -> Check:
-        assert not self.is_synchronizing, "messages would leave before the fsync has ended"
+        assert not self.is_synchronizing, "messages leave only after the fsync"
         yield
-        assert self._log.durable_index == self._log.last_index, "the next tick would count an entry that is not durable"
+        assert self._log.durable_index == self._log.last_index, "a tick sees only durable entries"
 
     @checked_by(_check_release)
     def _release(self) -> None:

@@ -124,7 +124,7 @@ class Feeds:
             self._consensus.leader_name is not None and self._log.term_of(applied) == self._consensus.raftCurrentTerm
         )
 
-        # Large transactions hold the cut before a membership change, which may be the one that the receiver waits for.
+        # Large transactions can hold the cut before a membership change, such as the one that adds the receiver.
         if configuration != self._membership.at(applied):
             is_newest = False
             self._abandon_stalled()
@@ -249,13 +249,15 @@ class Feeds:
 
     def take_records(self, events: list[Event]) -> None:
         """Publish events received from a feed, and deliver the verdicts of proposals that this node forwarded."""
-        assert self._applier.is_suspended, "a feed and the Raft log would both publish events"
+        assert self._applier.is_suspended, "only the feed publishes events during a catch-up"
 
         # Open transactions advance their snapshots past these events unless the adjudicator predicts a conflict. A new
         # one reads them from the event log only if it is asked.
         self._machine.adjudicator = adjudicator_for(self.events, self._settings)
         self._machine.publish_from_feed(events)
-        last = events[-1]  # This node's own timestamps must come later, in case it leads one day.
+
+        # This node's own timestamps must come after these, in case it leads later.
+        last = events[-1]
         self._clock.observe(last.commit_ts)
 
         # The entries of these events will never be applied here, so this is the only chance to answer their proposers.
@@ -301,7 +303,7 @@ class Feeds:
         remove_mark(self._environment.disk, self._settings.directory)
 
         # The node is an ordinary member again. Reads that waited for the skipped entries can complete.
-        assert self._applier.index == cut.raft_index, "entries were applied during a catch-up"
+        assert self._applier.index == cut.raft_index, "no entry is applied during a catch-up"
         self._applier.is_suspended = False
         self._consensus.abstains = False
         self._applier.on_progress()
@@ -334,7 +336,7 @@ class Feeds:
         has_entry = log.first_index <= index <= log.last_index and log.term_of(index) == cut.raft_term
         if not has_entry:
             log.begin_after(index, cut.raft_term)
-        assert log.term_of(index) == cut.raft_term, "the Raft log does not join the events"
+        assert log.term_of(index) == cut.raft_term, "the Raft log continues the events"
         log.commit_floor = index
         self._consensus.begin_after(index)
 

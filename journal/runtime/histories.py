@@ -249,6 +249,7 @@ class Histories:
     @property
     def waiting_for(self) -> str:
         """Return what keeps this member from being elected, or ""."""
+        # These are rules 4, 2 and 1, as `may_elect` applies them to this member's own log.
         if self._lacks_lost_entries(self._consensus.last()):
             return "a member that has the entries which its damaged Raft log has lost"
         if self._identities.has_gone_back:

@@ -139,7 +139,7 @@ class ReadLeases:
             self._granted[name] = request
             self._recalled.discard(name)
             seconds = consensus.grant_read_lease(name)
-            assert name in consensus.holders, "commits would not wait for the holder"
+            assert name in consensus.holders, "commits wait for the holder before it has its grant"
             self._transport.post(name, LeaseGrant(request.term, request.number, consensus.read_index, seconds))
 
     def on_return(self, name: str, returned: LeaseReturn) -> None:

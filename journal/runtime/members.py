@@ -136,7 +136,7 @@ class Members:
 
         # The entry must name its own index, so `entry_at` encodes it again when it is ordered. These bytes give its
         # size.
-        assert self._change is None, "two membership changes would overlap"
+        assert self._change is None, "membership changes do not overlap"
         self._change = _Change(change, member, callback, term, wanted)
         self._queue.add(Waiting(encode_configuration(wanted), None, self.end_change, late=self))
         self._wake()

@@ -95,6 +95,8 @@ class Proposer:
             return Verdict(Outcome.NOT_LEADER, reason="this node is stopping")
         if not self._consensus.is_leader:
             return Verdict(Outcome.NOT_LEADER, reason=f"the leader is {self._consensus.leader_name or 'not known'}")
+
+        # Refusing early bounds both the memory and the wait of the proposals that are accepted.
         if len(queue.waiting) >= settings.waiting_proposals_max or queue.bytes_count >= settings.waiting_bytes_max:
             return Verdict(Outcome.OVERLOADED, reason=f"{len(queue.waiting)} proposals are waiting")
         return None
@@ -151,7 +153,11 @@ class Proposer:
         self._wake()
 
     def _refuse(self, name: str, frame: FrameId, parcel: ForwardedProposal, verdict: Verdict) -> None:
-        """Tell a peer that an item will not be ordered. Only for a proposal is the carrying message named."""
+        """Tell a peer that an item will not be ordered.
+
+        For a proposal, `frame` names the attempt, because the peer may have made a later one. A refused fragment ends
+        its whole transaction, so it needs none.
+        """
         self._refusals.refuse(name, frame if parcel.is_proposal else None, parcel.txid, verdict)
 
     def horizon(self, tick_seconds: float) -> float:

@@ -137,9 +137,9 @@ class Reads:
         return next(filter(transport.is_connected, nearby), None)
 
     def _check_in_flight(self, term: int, index: int) -> Check:
-        assert index > self._applier.index, "the entry has been applied"
+        assert index > self._applier.index, "an applied entry is not in flight"
         entry = yield
-        assert entry is None or entry.source == index, "the entries in flight are out of step with the applier"
+        assert entry is None or entry.source == index, "the entries in flight follow the last applied one"
 
     @checked_by(_check_in_flight)
     def _in_flight(self, term: int, index: int) -> Entry | None:
@@ -231,7 +231,7 @@ class Reads:
         closed_us = yield
         if closed_us:
             assert self._consensus.is_leader, "only a leader can promise anything about later entries"
-            assert self._clock.present_us >= closed_us, "a later batch could get a timestamp that is closed"
+            assert self._clock.present_us >= closed_us, "no later batch gets a timestamp that is closed"
 
     @checked_by(_check_close_time)
     def close_time(self) -> int:

@@ -46,7 +46,7 @@ from journal.settings import ReplicaSettings
 logger = logging.getLogger(__name__)
 
 
-def _check_identity(path: str, content: bytes) -> int:
+def _identity_version(path: str, content: bytes) -> int:
     """Raise CorruptData if an identity file is damaged. Otherwise return its version, which is always 0."""
     decode_checked(path, content, list[object])
     return 0  # the peers recognize an outdated identity
@@ -54,7 +54,7 @@ def _check_identity(path: str, content: bytes) -> int:
 
 _COPIED_FILES: dict[str, Callable[[str, bytes], int]] = {
     snapshot_file.FILE_NAME: lambda path, content: decode_snapshot(path, content).raft_index,
-    identity.FILE_NAME: _check_identity,
+    identity.FILE_NAME: _identity_version,
     f"events/{timelines.FILE_NAME}": lambda path, content: timelines.decode_timelines(path, content).number,
 }
 """The small files that a checkpoint copies. Each function checks a content, and returns its version."""
@@ -153,7 +153,7 @@ def recover(disk: Disk, settings: ReplicaSettings, *, has_peers: bool = False, i
 
     # An interrupted catch-up starts again, and sets all of this at its end.
     if mark is CatchUpMarker.NONE:
-        assert log.first_index <= applied + 1 <= log.last_index + 1, "the Raft log does not continue the events"
+        assert log.first_index <= applied + 1 <= log.last_index + 1, "the Raft log continues the events"
         log.commit_floor = applied
         restage(machine, log, applied)
     return Recovered(snapshot, events, log, machine, applied, mark, is_empty)
@@ -287,7 +287,8 @@ class _Salvage:
         entries = self._entries
         lacking: dict[int, int] = {}  # per transaction that ends after `applied`, the fragments not found yet
         for index in entries.indices_of_kind(EntryKind.CONCLUSION):
-            if index > applied and isinstance(block := decode_entry(entries.entry(index)[0]), Block):
+            block = decode_entry(entries.entry(index)[0]) if index > applied else None
+            if isinstance(block, Block):
                 lacking |= {proposal.txid: proposal.fragments for proposal in block.proposals}
 
         # Going backward finds the fragments that belong to the proposal, and not those of an abandoned attempt.
@@ -314,7 +315,7 @@ class _Salvage:
         entries, durable = self._entries, self._durable
         applied = max(durable.raft_index, events.raft_index)
         first = self._first_needed(applied)
-        assert first is not None, "`require_copy` has not been called"
+        assert first is not None, "`require_copy` has found all that is needed"
 
         # The membership entries up to `applied` are dropped, so the new snapshot must carry the last of them.
         configuration = durable.configuration

@@ -165,8 +165,8 @@ class Repair:
     def lost_through(self) -> int:
         """Return the position up to which events may be lost for good, or 0."""
         # A segment ends just before the first position of the next one.
-        followers = [self._files.get(sequence + 1) for sequence, each in self._suspects.items() if each.problem]
-        return max((each.header.next_position - 1 for each in followers if each is not None), default=0)
+        next_segments = [self._files.get(sequence + 1) for sequence, each in self._suspects.items() if each.problem]
+        return max((each.header.next_position - 1 for each in next_segments if each is not None), default=0)
 
     def on_timer(self) -> None:
         """Start the repairs that are due."""
@@ -178,7 +178,7 @@ class Repair:
         if self._log.loss is not None and self._entries_task is None and self._loop.time() > self._entries_due_at:
             self._entries_task = self._lifetime.spawn(self._guarded(self._fetch_entries))
 
-        # Compaction has removed the files of the damaged log.
+        # The damaged log is of no more use once compaction has removed its files.
         if self._salvaged is not None and not self._log.obsolete:
             self._salvaged = None
 
@@ -231,7 +231,7 @@ class Repair:
             self._lifetime.fail(CorruptData(f"{self.problems[0]} The next transaction depends on these events."))
             return
 
-        assert not self._applier.is_suspended, "the end of the repair would also end a catch-up"
+        assert not self._applier.is_suspended, "a repair and a catch-up never both suspend applying"
         logger.warning("applying waits for the repair of recent events: %s", error)
         self._blocked_by, self._applier.is_suspended = error, True
 
@@ -338,7 +338,7 @@ class Repair:
 
     async def _rebuild(self, segment: Segment) -> None:
         """Replace a damaged segment with a verified copy. Raises CorruptData or OSError, which leave it as it is."""
-        assert self._lock.locked(), "two repairs would share the file for the copy"
+        assert self._lock.locked(), "only one repair uses the file for the copy"
         sequence, path = segment.header.sequence, self._files.repair_path
 
         # The next segment's header says where the copy must arrive, so the newest segment needs a successor first.
@@ -351,7 +351,8 @@ class Repair:
         try:
             # The copy is read back before it replaces anything, because this disk has already damaged one file.
             copy = await self._write_copy(segment, following.header)
-            if damage := await self._find_damage(segment, path):
+            damage = await self._find_damage(segment, path)
+            if damage:
                 raise CorruptData(f"the repaired copy is damaged too: {damage}")
             async with self._keeper.lock:
                 if self._is_retained(segment) and self._lifetime.running:
@@ -522,10 +523,10 @@ class Repair:
         consensus = self._core.consensus
         if consensus.leader_name is None and consensus.last() == last:
             (_, first_index, _), (_, last_index, last_term) = entries[0], entries[-1]
-            assert last_term <= consensus.raftCurrentTerm, "the log would end in a term that this member has not seen"
+            assert last_term <= consensus.raftCurrentTerm, "the log ends in a term that this member has seen"
             for command, index, term in entries:
                 self._log.add(command, index, term)
-            self._members.on_log_changed()
+            self._members.on_log_changed()  # The entries may include a configuration.
             logger.info("restored the Raft entries %d to %d", first_index, last_index)
         if not appended.cancelled():
             appended.set_result(None)

@@ -531,8 +531,7 @@ class Replica:
         """Make the snapshots before a commit timestamp (µs) too old, so that the events up to it can be removed."""
         snapshot = self.frontier.commit_ts
 
-        # The floor travels as a catalog change. It cannot lie after the newest event, or this proposal would be too
-        # old.
+        # The floor travels as a catalog change. One after the newest event would make even new snapshots too old.
         changes = [floor_id(min(commit_ts, snapshot))]
         return await self.submit(Proposal(self.transaction_ids.next(), snapshot, catalog_changes=changes))
 
@@ -545,7 +544,7 @@ class Replica:
                 try:
                     sealed.set_result(self.log.seal())
                 except OSError as error:
-                    sealed.set_exception(error)
+                    sealed.set_exception(error)  # Raising it here, inside the driver, would stop the node.
 
         self.transport.run_before_next_tick(seal)
         return await sealed

@@ -38,7 +38,7 @@ class Timekeeper:
         clock, now, voters = self._clock, self._monotonic(), self._membership.configuration.voters
 
         # Only voters count, so that added learners cannot outvote them.
-        readings = [reading for name in voters if (reading := self._watch.reading(name)) is not None]
+        readings = [reading for reading in map(self._watch.reading, voters) if reading is not None]
         clock.is_leader = self._consensus.is_leader
         clock.judge(readings, len(voters), is_voter=self._name in voters)
 
