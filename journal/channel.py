@@ -215,6 +215,7 @@ class Channel:
             done(None)
 
     def _report_closed(self) -> None:
+        """Tell the users of the channel that it has ended, in the order that `on_closed` promises."""
         self._answer_open()
         for callback in self.on_closed:
             callback(self)
@@ -229,14 +230,19 @@ class Channel:
         for kind, number, body in decode_frame(frame):
             if self.is_closed:  # an earlier message's handler has closed it
                 return
+
             if not kind:
                 # A reply. `request` is (decoder, callback), or None if the caller has stopped waiting.
-                if (request := self._open.get(number)) is not None:
+                request = self._open.get(number)
+                if request is not None:
                     reply = request[0](body)  # if this raises, the request is still open and is answered with None
                     del self._open[number]
                     request[1](reply)
-            elif (found := self._handlers.get(kind)) is None or (decoded := found[0](body)) is None:
-                # `found` is (decoder, handler). The sender may be newer, and gets None for an unknown kind.
+                continue
+
+            # `found` is (decoder, handler). The sender may be newer, and gets None for a kind that is unknown here.
+            found = self._handlers.get(kind)
+            if found is None or (decoded := found[0](body)) is None:
                 self._reply(number, None)
             else:
                 found[1](self, decoded, partial(self._reply, number))

@@ -55,6 +55,7 @@ class _CheckedMethod:
         self._check = check
 
     def __set_name__(self, owner: type, name: str) -> None:
+        """Put the function in place of this object. Python calls this when it has created the class."""
         if _is_enabled:
             setattr(owner, name, self.with_check())
         else:

@@ -940,6 +940,7 @@ def _touched(
         keys.append(key)
         kinds.append(kind)
 
+    # An unknown kind must be refused now, because later checks use each kind as an index into `STRENGTH`.
     write_kinds = _PART_KINDS if has_pieces else _WRITE_KINDS
     if not (write_kinds.issuperset(kinds[: len(writes)]) and _LOCK_KINDS.issuperset(kinds[len(writes) :])):
         raise IndexError(f"unknown kind of write or lock: {min(kinds)} … {max(kinds)}")

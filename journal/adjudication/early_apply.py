@@ -196,12 +196,14 @@ class EarlyApplyQueue:
             self._in_background(self._step_in_background)
 
     def _step_soon(self) -> None:
+        """Run an urgent step. During a pause it still counts as scheduled, so that no second one is."""
         if self._has_to_pause(self._step_soon):
             return
         self._is_scheduled_soon = False
         self._step()
 
     def _step_in_background(self) -> None:
+        """Run a paced step, like `_step_soon`."""
         if self._has_to_pause(self._step_in_background):
             return
         self._is_scheduled_in_background = False
@@ -216,6 +218,7 @@ class EarlyApplyQueue:
 
     def _step(self) -> None:
         """Do one or two milliseconds of work, alternating between staging and moving rows."""
+        # Senders wait for both kinds of work, so neither may starve the other.
         if self._unmoved and (self._moves_next or not self._queue):
             before, self._unmoved = self._unmoved, self._view.move()
             self._moves_next = False
@@ -224,6 +227,7 @@ class EarlyApplyQueue:
         elif self._queue:
             self._stage()
             self._moves_next = True
+
         if self._queue or self._unmoved:
             self._schedule()
 

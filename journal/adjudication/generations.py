@@ -182,21 +182,25 @@ class Generations:
         for key, _, kind in writes:
             keys.append(key)
             kinds.append(kind)
-            if (table := table_of_kind[kind]) is not None:
+            table = table_of_kind[kind]
+            if table is not None:
                 table[key] = number
         for key, kind in locks:
             keys.append(key)
             kinds.append(kind)
-            if (table := table_of_kind[kind]) is not None:
+            table = table_of_kind[kind]
+            if table is not None:
                 table[key] = number
 
         # A large record is kept as it is, and its keys enter the dictionaries without Python work per key.
         if large is None:
             count = len(writes) + len(locks)
         else:
-            for strength, chosen in by_strength(large.keys, large.kinds) if large.is_checked and large.is_noted else ():
-                young.tables[strength - 1].update(dict.fromkeys(chosen, number))
-            young.large[number], count = large, len(large.keys) + len(large.hashes or ()) // _HASHES_PER_KEY
+            if large.is_checked and large.is_noted:
+                for strength, chosen in by_strength(large.keys, large.kinds):
+                    young.tables[strength - 1].update(dict.fromkeys(chosen, number))
+            young.large[number] = large
+            count = len(large.keys) + len(large.hashes or ()) // _HASHES_PER_KEY
 
         young.ends.append(len(keys))
         young.stamps.append(commit_ts)

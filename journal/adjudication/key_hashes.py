@@ -50,7 +50,8 @@ class KeyHashes:
         # Keys of system relations are listed in full instead (`Fragment.relations`). The strength takes the low bits,
         # so the entries of one key sort by strength.
         for key, _, kind in writes:
-            if (strength := STRENGTH[kind]) and key >= FIRST_TABLE:
+            strength = STRENGTH[kind]
+            if strength and key >= FIRST_TABLE:
                 hashed = number_of(key) % _PRIME
                 buckets[hashed % _BUCKETS].append(hashed << 2 | strength - 1)
 

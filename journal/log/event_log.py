@@ -684,17 +684,16 @@ class EventLog:
 
     def snapshot(self, raft_index: int, configuration: Configuration, staged_from: int = 0) -> Snapshot:
         """Return a Raft snapshot that says that the events written so far are those up to the entry `raft_index`."""
-        names, lsn = [member.name for member in configuration.members], self._complete_lsn
         return Snapshot(
             NOTHING.version,
             raft_index,
             self.position,
             self.commit_ts,
             self.hash,
-            names,
-            configuration,
-            lsn,
-            staged_from,
+            members=[member.name for member in configuration.members],
+            configuration=configuration,
+            lsn=self._complete_lsn,  # without the timeline's offset, and without the parts of an incomplete event
+            staged_from=staged_from,
         )
 
     def contains(self, end: ChainEnd) -> bool | None:

@@ -54,6 +54,7 @@ def count_events(path: str, record: Record) -> int:
     """Return the number of events in a record, without copying them. Raises CorruptData or UnknownFormat."""
     _check_kind(path, record)
     payload = record.payload
+    # Each event begins with the length of its body, which leads to the next one.
     count, offset, end = 0, 0, len(payload)
     while offset < end:
         offset += EVENT_PREFIX_BYTES + int.from_bytes(payload[offset : offset + 4], "little")

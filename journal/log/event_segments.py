@@ -250,6 +250,7 @@ class EventSegments:
             self._disk.fsync_directory(self._directory)
 
     def _remove_index(self, sequence: int) -> None:
+        """Remove a segment's index file durably, so that no crash brings it back after the segment has changed."""
         with contextlib.suppress(FileNotFoundError):
             self._disk.remove(self._index_path(sequence))
         self._disk.fsync_directory(self._directory)
@@ -359,6 +360,7 @@ class EventSegments:
         if segment is self.all[-1]:
             return self.active_index
 
+        # A long log has too many indexes to keep, so only those that were loaded last stay in memory.
         sequence = segment.header.sequence
         index = self._indexes.get(sequence)
         if index is None:

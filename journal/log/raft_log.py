@@ -207,6 +207,7 @@ class _Segment:
         return self.first_index + len(self.offsets)
 
     def append(self, offset: int, command: bytes, term: int) -> None:
+        """Record where the next entry is stored, with what must be known of it without a read."""
         self.offsets.append(offset)
         self.lengths.append(len(command))
         self.terms.append(term)
@@ -480,8 +481,7 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         if 0 <= position < len(self._tail):
             return self._tail[position]
 
-        # An older entry is read from its segment. DamagedEntry tells the caller that this log is damaged, and not the
-        # event log.
+        # An older entry is read from its segment. DamagedEntry makes the node restart, which repairs the log.
         segment = self._segment_of(index)
         place = index - segment.first_index
         try:
@@ -683,6 +683,7 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
             self._tail_size -= len(self._tail.popleft()[0])
             self._tail_first += 1
         assert self._first <= self.last_index == last, "compaction keeps the newest entry"
+        self._assert_consistent()
 
     @property
     def first_sequence(self) -> int:
@@ -917,6 +918,7 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         # Earlier releases refuse a log with a segment of this version (`FORMAT_VERSION`).
         if self._is_old_format:
             self._roll(0)
+        self._assert_consistent()
 
     def _last_restart(self, sequences: list[int]) -> RaftHeader | None:
         """Return the newest header that makes all earlier segments obsolete, if there are earlier ones."""

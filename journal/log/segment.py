@@ -497,6 +497,7 @@ def _has_unwritten_sector(rest: bytes, offset: int, extent: int) -> bool:
     if extent > len(rest):
         return True
 
+    # The record need not begin or end at a sector boundary, so its first and last shares may be short.
     position = 0
     while position < extent:
         left_in_sector = _SECTOR_BYTES - (offset + position) % _SECTOR_BYTES

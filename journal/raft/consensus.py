@@ -602,6 +602,9 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
     def retime(self, timing: Timing) -> None:
         """Change the heartbeat interval and the election timeouts. Deadlines that are already set stay unchanged."""
         self.timing = self.replication.timing = timing
+
+        # A leader that can send but not receive blocks elections until it steps down. Its replies take only one round
+        # trip longer between regions, so it waits for half of the extension.
         configuration = self._getConf()
         configuration.leaderFallbackTimeout = timing.election_min + timing.heartbeat - timing.extension / 2
         configuration.appendEntriesPeriod = timing.heartbeat
@@ -904,8 +907,13 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
 
     def _report_stored(self, leader: Node, index: int) -> None:
         """Tell the other followers that this log matches the leader's up to `index`, once that is durable."""
-        # Heartbeats repeat the same index, which needs no second report.
-        if self.is_voter and self._stored.get(self._own_name) != (stored := (self.raftCurrentTerm, index)):
+        if not self.is_voter:
+            return  # A learner counts toward no majority, and holds no read lease.
+
+        # Heartbeats repeat the same index, which needs no second report. The leader has the acknowledgment, and a
+        # witness has no clients that fast commit could serve.
+        stored = (self.raftCurrentTerm, index)
+        if self._stored.get(self._own_name) != stored:
             self._stored[self._own_name] = stored
             for node in self.replication.members:
                 if node is not leader and node.id not in self.replication.witnesses:

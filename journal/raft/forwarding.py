@@ -171,6 +171,7 @@ class Forwarder:
                 self.refuse([txid], verdict)
 
     def _refuse_fragments(self, txid: int, verdict: Verdict) -> None:
+        """Send `verdict` to the sender of a transaction's fragments, but not to the callbacks of its proposal."""
         sender = self._fragment_senders.get(txid)
         if sender is not None:
             self._loop.call_soon(sender.refused, verdict)
@@ -211,6 +212,7 @@ class Forwarder:
             self._refuse_fragments(txid, verdict)
 
     def _forget_fragments(self, txid: int) -> None:
+        """Stop tracking a transaction's fragments, so that their bytes no longer hold back other senders."""
         self._fragment_senders.pop(txid, None)
         sizes = self._fragments.pop(txid, None)
         if sizes is not None:
@@ -226,6 +228,7 @@ class Forwarder:
         """Send the queued items in order, in frames of bounded size. A larger item gets a frame of its own."""
         parcels, self._outbox = self._outbox, []
         leader = self._leader()
+        # The frame that is being filled begins at `start`, and has `size` bytes so far.
         start = size = 0
         for place, parcel in enumerate(parcels):
             if place > start and (size + len(parcel.data) > FRAME_BYTES_MAX or place - start >= FRAME_ITEMS_MAX):
@@ -239,8 +242,10 @@ class Forwarder:
         # Each proposal remembers its frame, by which `on_refusal` and `term_began` recognize this attempt.
         frame = term, number = self._term(), next(self._numbers)
         for parcel in parcels:
-            if parcel.is_proposal and (undecided := self.undecided.get(parcel.txid)):
-                undecided.frame = frame
+            if parcel.is_proposal:
+                undecided = self.undecided.get(parcel.txid)
+                if undecided:  # it may have been refused while it was queued
+                    undecided.frame = frame
 
         # Nothing has left this node, so the items are certainly not in the log.
         if leader is None or not self._post(leader, Forward(term, parcels, number)):

@@ -213,6 +213,7 @@ class Replication:
         """
         now = self._clock.monotonic()
         connected, next_index, last = self.connected, self.next_index, self._log.last_index
+        # `_may_wait` is asked last, because it sets a timer.
         sent = False
         for node in self.members:
             if (
@@ -279,6 +280,7 @@ class Replication:
     @checked_by(_check_append)
     def _append(self, node: Node, first: int, entries: list[Entry], *, quiet: bool = False) -> None:
         """Queue an AppendEntries with `entries`, which begin at the index `first`."""
+        # The peer accepts the entries only if its log has the one before them, with the same term (Raft §5.3).
         message = {
             "type": "append_entries",
             "term": self._leader.raftCurrentTerm,
@@ -290,6 +292,7 @@ class Replication:
         if quiet:
             message["quiet"] = True
 
+        # Any message carries the commit index, and restarts the delay for a witness.
         self._notified_index[node.id] = self._leader.committed_index
         if node.id in self.witnesses:
             self._sent[node.id] = self._clock.monotonic()
@@ -327,6 +330,7 @@ class Replication:
                 self.send_heartbeats()
 
     def _count_in_flight(self, name: str, entries: list[Entry]) -> None:
+        """Count a message toward the limit for its peer, until `acknowledged` finds its last entry matched."""
         size = 0
         for command, _, _ in entries:
             size += len(command)

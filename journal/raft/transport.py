@@ -495,6 +495,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         self._inbox = deque(each for each in self._inbox if each[0] != name)
 
     def _add(self, peer: Peer) -> None:
+        """Register a peer and connect to it. Before `start`, that is left to `start`."""
         self._peers[peer.name] = peer
         self.nodes[peer.name] = PeerNode(peer.name)
         if self._started:
@@ -835,11 +836,13 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
             return TurnedAway(self.applied(), f"{hello.name} is not a member of the cluster")
 
         # The name is a member's, but a new data directory has forgotten that member's votes.
-        if hello.identity and (reason := self.identity_refusal(hello.name, hello.identity, hello.added)):
+        reason = self.identity_refusal(hello.name, hello.identity, hello.added) if hello.identity else ""
+        if reason:
             return TurnedAway(self.applied(), reason, is_member=True)
 
         # Members that have committed different transactions must exchange nothing, also on existing connections.
-        if hello.history is not None and (reason := self.compare(hello.name, hello.history)):
+        reason = self.compare(hello.name, hello.history) if hello.history is not None else ""
+        if reason:
             self.disconnect(hello.name)
             return TurnedAway(self.applied(), reason, differs=True)
         return None

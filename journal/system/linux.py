@@ -484,6 +484,7 @@ class KernelSynchronizer:
 
     @staticmethod
     def _check(result: int) -> int:
+        """Return the result of a system call, or raise OSError if it has failed."""
         if result < 0:
             code = ctypes.get_errno()
             raise OSError(code, os.strerror(code))
