@@ -273,13 +273,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
             bytes_in_flight_max=bytes_in_flight_max,
         )
         super().__init__(PeerNode(name), list(transport.nodes.values()), configuration, transport=transport)
-
-        # pysyncobj updates these collections when replies arrive, so they are shared and not copied.
-        self.replication.next_index = self._SyncObj__raftNextIndex
-        self.replication.match_index = self._SyncObj__raftMatchIndex
-        self.replication.connected = self._SyncObj__connectedNodes
-        self.replication.voters = self._SyncObj__otherNodes
-        self.replication.members = sorted(self._SyncObj__otherNodes, key=NAME)
+        self._share_peer_state()
         transport.attach(lambda: self.raftCurrentTerm, self._admit, self._annotate, self._connection_lost)
         self._poller = _NothingToPoll()
         self._SyncObj__raftLastApplied = self.committed_index
@@ -287,6 +281,14 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         # A known `stopped_at` shows that the cluster was stopped on purpose, so it has no leader.
         if stopped_at <= self._ticked:
             self.awaken()
+
+    def _share_peer_state(self) -> None:
+        """Give `replication` the collections of pysyncobj itself, not copies, because replies update them there."""
+        self.replication.next_index = self._SyncObj__raftNextIndex
+        self.replication.match_index = self._SyncObj__raftMatchIndex
+        self.replication.connected = self._SyncObj__connectedNodes
+        self.replication.voters = self._SyncObj__otherNodes
+        self.replication.members = sorted(self._SyncObj__otherNodes, key=NAME)
 
     def _check_tick(self) -> Check:
         log, term, committed, was_leader = self._log, self.raftCurrentTerm, self.committed_index, self.is_leader
