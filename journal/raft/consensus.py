@@ -273,13 +273,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
             bytes_in_flight_max=bytes_in_flight_max,
         )
         super().__init__(PeerNode(name), list(transport.nodes.values()), configuration, transport=transport)
-
-        # pysyncobj updates these collections when replies arrive, so they are shared and not copied.
-        self.replication.next_index = self._SyncObj__raftNextIndex
-        self.replication.match_index = self._SyncObj__raftMatchIndex
-        self.replication.connected = self._SyncObj__connectedNodes
-        self.replication.voters = self._SyncObj__otherNodes
-        self.replication.members = sorted(self._SyncObj__otherNodes, key=NAME)
+        self._share_peer_state()
         transport.attach(lambda: self.raftCurrentTerm, self._admit, self._annotate, self._connection_lost)
         self._poller = _NothingToPoll()
         self._SyncObj__raftLastApplied = self.committed_index
@@ -287,6 +281,14 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         # A known `stopped_at` shows that the cluster was stopped on purpose, so it has no leader.
         if stopped_at <= self._ticked:
             self.awaken()
+
+    def _share_peer_state(self) -> None:
+        """Give `replication` the collections of pysyncobj itself, not copies, because replies update them there."""
+        self.replication.next_index = self._SyncObj__raftNextIndex
+        self.replication.match_index = self._SyncObj__raftMatchIndex
+        self.replication.connected = self._SyncObj__connectedNodes
+        self.replication.voters = self._SyncObj__otherNodes
+        self.replication.members = sorted(self._SyncObj__otherNodes, key=NAME)
 
     def _check_tick(self) -> Check:
         log, term, committed, was_leader = self._log, self.raftCurrentTerm, self.committed_index, self.is_leader
@@ -602,6 +604,9 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
     def retime(self, timing: Timing) -> None:
         """Change the heartbeat interval and the election timeouts. Deadlines that are already set stay unchanged."""
         self.timing = self.replication.timing = timing
+
+        # A leader that can send but not receive blocks elections until it steps down. Its replies take only one round
+        # trip longer between regions, so it waits for half of the extension.
         configuration = self._getConf()
         configuration.leaderFallbackTimeout = timing.election_min + timing.heartbeat - timing.extension / 2
         configuration.appendEntriesPeriod = timing.heartbeat
@@ -904,8 +909,13 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
 
     def _report_stored(self, leader: Node, index: int) -> None:
         """Tell the other followers that this log matches the leader's up to `index`, once that is durable."""
-        # Heartbeats repeat the same index, which needs no second report.
-        if self.is_voter and self._stored.get(self._own_name) != (stored := (self.raftCurrentTerm, index)):
+        if not self.is_voter:
+            return  # A learner counts toward no majority, and holds no read lease.
+
+        # Heartbeats repeat the same index, which needs no second report. The leader has the acknowledgment, and a
+        # witness has no clients that fast commit could serve.
+        stored = (self.raftCurrentTerm, index)
+        if self._stored.get(self._own_name) != stored:
             self._stored[self._own_name] = stored
             for node in self.replication.members:
                 if node is not leader and node.id not in self.replication.witnesses:
