@@ -3,6 +3,7 @@
 Each turn is one pytest process with its own `TEST_SEED`, which runs cases of one generator for `TURN_SECONDS`. The
 generator that has had the least time for its weight is next. A case that fails is printed with the command that
 repeats it, and is added to `FAILED_SEEDS`, which `make test` runs. Its generator gets no further turns.
+Nor does one that has only skipped cases, as when it cannot download a tool. The summary gives the reason.
 
 The module is also the pytest plugin of those processes.
 """
@@ -39,6 +40,8 @@ TURN_SECONDS = 5.0
 TURN_SECONDS_MAX = 30.0
 CLEANUP_SECONDS_MAX = 30.0
 _TAG = "fuzz-report: "
+_SKIPPED = "Skipped: "
+"""pytest puts this before the reason for a skip."""
 _interrupted = threading.Event()
 """Set by Ctrl-C. That also reaches the turns and their nodes, so their exit statuses then mean nothing."""
 
@@ -52,6 +55,11 @@ class Generator:
     seconds: float = 0.0
     cases_count: int = 0
     has_failed: bool = False
+    skip_reason: str = ""
+
+    @property
+    def is_skipped(self) -> bool:
+        return bool(self.skip_reason) and not self.cases_count
 
 
 def _reports(output: str) -> Iterator[tuple[str, int | str]]:
@@ -96,6 +104,8 @@ def _take_turn(generator: Generator, deadline: float, failed_seeds: Path) -> Non
     reports = list(_reports(output))
     generator.seconds += time.monotonic() - began
     generator.cases_count += sum(outcome == "passed" for _, outcome in reports)
+    skips = [str(outcome) for _, outcome in reports if str(outcome).startswith(_SKIPPED)]
+    generator.skip_reason = skips[-1].removeprefix(_SKIPPED) if skips else ""
     if (not status or _interrupted.is_set()) and all(outcome != "failed" for _, outcome in reports):
         if reports and reports[-1][1] == "started":  # A long turn may mean that the case hangs.
             print(f"unfinished after {time.monotonic() - began:.0f} s: TEST_SEED={seed} {reports[-1][0]}", flush=True)
@@ -125,8 +135,9 @@ def main() -> int:
     running: dict[Future[None], Generator] = {}
     signal.signal(signal.SIGINT, lambda *_: _interrupted.set())
     with ThreadPoolExecutor(options.jobs) as pool:
-        while time.monotonic() < deadline and (sound := [each for each in generators if not each.has_failed]):
-            if _interrupted.is_set():
+        while time.monotonic() < deadline:
+            sound = [each for each in generators if not (each.has_failed or each.is_skipped)]
+            if not sound or _interrupted.is_set():
                 break
             idle = [each for each in sound if each not in running.values()]
             if idle and len(running) < options.jobs:
@@ -139,10 +150,13 @@ def main() -> int:
         for turn in running:
             turn.result()
     for each in sorted([each for each in generators if each.seconds], key=lambda each: (each.has_failed, each.seconds)):
-        print(f"{each.seconds:5.0f} s {each.cases_count:5} passed  {each.name}{'  FAILED' * each.has_failed}")
+        remark = "  FAILED" * each.has_failed or f"  SKIPPED: {each.skip_reason}" * each.is_skipped
+        print(f"{each.seconds:5.0f} s {each.cases_count:5} passed  {each.name}{remark}")
     failed = sum(each.has_failed for each in generators)
     tried = sum(bool(each.cases_count or each.has_failed) for each in generators)
     print(f"fuzz: {tried} of {len(generators)} generators have finished a case, and {failed} have failed")
+    if skipped := sum(each.is_skipped for each in generators):
+        print(f"fuzz: {skipped} were SKIPPED, for the reasons above")
     return int(bool(failed) or not tried or _interrupted.is_set())
 
 
@@ -176,7 +190,9 @@ def pytest_runtestloop(session: pytest.Session) -> bool:
 
 
 def pytest_runtest_logreport(report: pytest.TestReport) -> None:
-    if report.when == "call" or report.failed:
+    if report.skipped and isinstance(report.longrepr, tuple):  # An expected failure has a traceback instead.
+        _report(report.nodeid, report.longrepr[2])
+    elif report.when == "call" or report.failed:
         _report(report.nodeid, report.outcome)
 
 

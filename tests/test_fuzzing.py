@@ -54,6 +54,16 @@ def test_a_failure_is_printed_and_kept(tmp_path: Path, call: str, teardown: str)
     assert _repeat(line, tmp_path) == pytest.ExitCode.TESTS_FAILED
 
 
+@pytest.mark.slow
+def test_a_generator_that_only_skips_is_reported(tmp_path: Path) -> None:
+    (tmp_path / "test_skips.py").write_text(FAULTY.format(call="pytest.skip('no such tool')", teardown="True"))
+    command = [sys.executable, "-m", "tests.fuzz", "--failed-seeds=kept"]
+    environment = {**os.environ, "PYTHONPATH": str(ROOT)}
+    done = subprocess.run(command, env=environment, cwd=tmp_path, capture_output=True, text=True)
+    assert done.returncode == 1
+    assert "test_faulty  SKIPPED: no such tool" in done.stdout
+
+
 @pytest.mark.parametrize(("outcome", "status"), [("failed", 0), ("started", 1), ("started", -signal.SIGINT)])
 def test_an_interrupted_turn_keeps_only_a_reported_failure(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, outcome: str, status: int

@@ -94,7 +94,6 @@ jobs:
         with:
           python-version: "3.11"
       - run: make pytest TESTS="-m release tests/cluster/test_upgrades.py"
-      - run: sudo apt-get update && sudo apt-get install -y sqlsmith
       - run: make fuzz MINUTES=60
       - if: failure()
         uses: actions/upload-artifact@v6

@@ -42,7 +42,7 @@ Results = dict[str, str]
 
 
 class Unobtainable(Exception):
-    """A suite cannot be downloaded."""
+    """A suite or a program cannot be downloaded."""
 
 
 @dataclass(frozen=True)
@@ -134,13 +134,51 @@ SUITES = {
 }
 
 
+def _cache() -> Path:
+    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "boreal-tests"
+    cache.mkdir(parents=True, exist_ok=True)
+    return cache
+
+
+def debian_program(name: str) -> list[str]:
+    """Return the command for a program: the installed one, or that of the Debian package of this name.
+
+    The package and the libraries that the system lacks are unpacked into the user's cache, which needs no root.
+
+    Raises:
+        Unobtainable: The system has no APT, or APT cannot download the package.
+    """
+    if installed := shutil.which(name):
+        return [installed]
+    directory = _cache() / f"debian-{name}"
+    if not directory.exists():
+        with tempfile.TemporaryDirectory(dir=directory.parent) as scratch:
+            for package in _download_packages(name, Path(scratch)):
+                subprocess.run(["dpkg", "-x", package, f"{scratch}/files"], check=True)
+            Path(scratch, "files").rename(directory)
+    libraries = sorted({str(each.parent) for each in directory.rglob("lib*.so*")})
+    return ["env", f"LD_LIBRARY_PATH={':'.join(libraries)}", str(directory / "usr/bin" / name)]
+
+
+def _download_packages(name: str, scratch: Path) -> list[Path]:
+    """Download a Debian package and its missing dependencies. APT gets its own lists, which only root could update."""
+    for folder in ("lists", "archives"):
+        (scratch / folder / "partial").mkdir(parents=True)
+    apt = "apt-get", "-qq", f"-oDir::State::Lists={scratch}/lists", f"-oDir::Cache={scratch}", "-oDebug::NoLocking=1"
+    try:
+        subprocess.run([*apt, "update"], check=False, timeout=300)  # An unrelated source may fail.
+        subprocess.run([*apt, "install", "--download-only", "--no-install-recommends", name], check=True, timeout=300)
+    except (OSError, subprocess.SubprocessError) as error:
+        raise Unobtainable(f"{name} is not installed, and apt-get cannot download it") from error
+    return sorted(scratch.glob("archives/*.deb"))
+
+
 def download(suite: Suite) -> Path:
     """Return the directory with the suite's source in the user's cache, or raise `Unobtainable`."""
-    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "boreal-tests"
+    cache = _cache()
     directory = cache / f"suite-{suite.digest[:12]}"
     if directory.exists():
         return directory
-    cache.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=cache) as scratch:
         try:
             archive = _archive(suite, f"{scratch}/git")

@@ -1,7 +1,7 @@
 """The queries of SQLsmith and of SQLite's sqllogictest give the same results as in PostgreSQL.
 
-Method: both tools only supply statements, which run on both servers. SQLsmith must be installed (Debian's package is
-`sqlsmith`), and reads the schema from PostgreSQL. sqllogictest is downloaded, and its expected results are not used.
+Method: both tools only supply statements, which run on both servers. SQLsmith comes from Debian's package unless it is
+installed, and reads the schema from PostgreSQL. sqllogictest comes from GitHub, and its expected results are not used.
 Which of two errors a statement raises, and whether it reaches an error at all, can depend on the plan. A data error on
 either side therefore leaves the statement undecided, but an internal error is always a failure.
 """
@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import random
 import re
-import shutil
 import subprocess
 from collections import Counter
 from collections.abc import Iterator
@@ -24,7 +23,7 @@ import pytest
 from tests.compat.differential import Query, Result, Side
 from tests.oracle import Oracle
 from tests.server import Server
-from tests.suites.suites import Suite, Unobtainable, download
+from tests.suites.suites import Suite, Unobtainable, debian_program, download
 from tests.tiers import seeds
 
 pytestmark = [pytest.mark.release, pytest.mark.timeout(900)]
@@ -118,12 +117,15 @@ def referee(boreal: Server, oracle: Oracle) -> Iterator[Referee]:
 
 
 @pytest.mark.fuzz(2)
-@pytest.mark.skipif(shutil.which("sqlsmith") is None, reason="needs the program sqlsmith, which Debian packages")
 @pytest.mark.parametrize("seed", seeds([1]))
 def test_sqlsmith(referee: Referee, oracle: Oracle, seed: int) -> None:
+    try:
+        sqlsmith = debian_program("sqlsmith")
+    except Unobtainable as error:
+        pytest.skip(str(error))
     assert not any(each.error for each in referee.run(SCHEMA))
     options = [f"--target={oracle.dsn}", f"--seed={seed}", f"--max-queries={QUERIES_COUNT}"]
-    command = ["sqlsmith", *options, "--dry-run", "--exclude-catalog"]
+    command = [*sqlsmith, *options, "--dry-run", "--exclude-catalog"]
     generated = subprocess.run(command, capture_output=True, text=True, check=True, timeout=240).stdout
     with psycopg.connect(oracle.dsn) as connection:
         changing = {name for (name,) in connection.execute(_STABLE_FUNCTIONS)}
@@ -161,7 +163,7 @@ def test_sqllogictest(referee: Referee, seed: int) -> None:
     try:
         directory = download(SQLLOGICTEST) / "test"
     except Unobtainable as error:
-        pytest.skip(str(error))
+        pytest.skip(f"{error}; Git's url.<mirror>.insteadOf can name a mirror")
     paths = sorted(directory.rglob("*.test"))
     choices = random.Random(seed)
     choices.shuffle(paths)
