@@ -148,6 +148,8 @@ class StorageView:
         observers: Callbacks that receive the applied events, in order, as soon as reads can see them. A large event is
             passed without its staged rows. Writes outside the bounds are removed, and an event that is then empty may
             be left out. A row may be a patch (see `VersionedStore.whole`). The callbacks must not raise.
+        schema_observers: Callbacks that receive each event with `catalog_changes`, before reads can see it. They cost
+            other events nothing, and must neither raise nor propose.
 
     Raises:
         CorruptData: The directory is not a storage view, has an unknown format, lacks some of the keys, or is damaged.
@@ -189,6 +191,7 @@ class StorageView:
         self.readers: WeakSet[Any] = WeakSet()  # they keep an iterator between reads, until their `release`
         self.is_within_event = False  # some parts of a large event have been applied, but not the last
         self.observers: tuple[Callable[[Sequence[Event]], None], ...] = ()
+        self.schema_observers: list[Callable[[Event], None]] = []
         try:
             if bounds not in (ALL_KEYS, NO_KEYS) and database.get(META_KEY) is None:
                 _create_partial(database, Bounds(*bounds), seed or Seed(0, 0, 0, []), partial_format)
@@ -332,6 +335,8 @@ class StorageView:
                 waiting += len(event.writes) + 1
             if event.catalog_changes or (event.part and self.history.is_within_ddl):
                 self._waiting_records += self.history.note(event)
+                for observe_schema in self.schema_observers:
+                    observe_schema(event)
             if not event.more:
                 position = event.position
                 commit_ts = event.commit_ts

@@ -7,8 +7,8 @@ it. The first snapshot function, or the first use of `pg_stat_activity.backend_x
            ──commit───▶ the database's row. A snapshot that has this row lists all writers.
 
 If a process does not answer, the same commit changes the database's tables as far as conflicts are concerned, so the
-writers that it may have cannot commit. It learns of the row at its next poll. Readers renew the row, and it is deleted
-`IDLE_US` after the last of them.
+writers that it may have cannot commit. It starts tracking when it applies that commit, and thus before any writer has a
+later snapshot. Readers renew the row, and it is deleted `IDLE_US` after the last of them.
 
 A writer that is registered after its first write is *late*: its ID may be higher than that of a younger transaction.
 While it is open, snapshots therefore have `LOWEST_ID` as their xmin.
@@ -27,10 +27,12 @@ from frontend.services.transaction_registry import Registration, tracking_key
 from frontend.session.state.block_state import FAILED
 from frontend.session.state.client import Client, clients_of
 from frontend.transaction.commit_errors import refusal
+from frontend.transaction.schema_checks import check_id
 from journal.channel import Kind
-from journal.event import Outcome, Proposal, Verdict, WriteKind
+from journal.event import Event, Outcome, Proposal, Verdict, WriteKind
 from storage import waiting
 from storage.catalog.objects import Table
+from storage.encoding.messages import TRACKED_DATABASES_PREFIX
 
 if TYPE_CHECKING:
     from frontend.services.node_state import Services
@@ -46,8 +48,24 @@ _ANSWER_SECONDS_MAX = 3 * ANSWER_SECONDS_MAX  # An answer follows a commit, and 
 
 
 def serve_tracked_writers(services: Services) -> None:
-    """Answer the requests that this module sends from other processes."""
+    """Answer the requests that this module sends from other processes, and make up for those that get lost."""
     services.region.serve(_TRACK, lambda link, database, reply: _track_here(services, database, reply))
+    services.view.schema_observers.append(partial(_follow_row, services))
+
+
+def _follow_row(services: Services, event: Event) -> None:
+    """Start tracking if the event writes a database's row. It also makes the open writers fail, so they need no IDs."""
+    for key, value, _ in event.writes:
+        if value and key.startswith(TRACKED_DATABASES_PREFIX):
+            database = int.from_bytes(key.removeprefix(TRACKED_DATABASES_PREFIX))
+            services.transactions.tracking_polls[database] = KEPT_POLLS
+            _set_tracking(services, database, True)
+
+
+def _set_tracking(services: Services, database: int, tracks_writers: bool) -> None:
+    for client in clients_of(services):
+        if client.login.database == database:
+            client.runner.set_tracking(tracks_writers)
 
 
 def require_tracking(client: Client, *, runs_again: bool) -> bool:
@@ -104,9 +122,7 @@ def poll_tracked_writers(services: Services) -> None:
         if not left:
             del registry.tracking_polls[database]
             registry.complete_at.pop(database, None)
-            for client in clients_of(services):
-                if client.login.database == database:
-                    client.runner.set_tracking(False)
+            _set_tracking(services, database, False)
 
     for database in registry.tracked_databases():
         if database not in registry.tracking_polls:
@@ -123,9 +139,12 @@ def _track_everywhere(client: Client, done: Callable[[Verdict], None], *, runs_a
     others, before, position = region.known_names(), view.snapshot, view.frontier.position
 
     def answered(is_listed_here: bool, replies: dict[str, bool]) -> None:
-        is_complete = is_listed_here and all(replies.get(name) for name in others)
-        objects = () if is_complete else client.block.newest.catalog.objects.values()
-        fenced = [each.oid for each in objects if isinstance(each, Table)]
+        fenced: list[int] = []
+        expected = others | region.known_names()  # A node may have joined during the wait.
+        if not (is_listed_here and all(replies.get(name) for name in expected)):
+            # The database's own ID makes the event reach `_follow_row` even if there are no tables yet.
+            objects = client.block.newest.catalog.objects.values()
+            fenced = [check_id(database), *[each.oid for each in objects if isinstance(each, Table)]]
         _write_row(services, database, b"1", fenced, decided)
 
     def decided(verdict: Verdict) -> None:
