@@ -13,6 +13,8 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol, TypeVar
 
 import msgspec
 
+from frontend.errors import SqlError
+
 if TYPE_CHECKING:
     from storage.catalog.catalog import Catalog
     from storage.catalog.objects import Sequence as SequenceRecord
@@ -428,6 +430,20 @@ class JournalColumn(enum.IntEnum):
     AFTER = 13
 
 
+IdSource = Literal["xmin", "snapshot"]
+"""The `xmin` of a committed row, or the result of a snapshot function. Their numbers are unrelated."""
+
+
+def xmin_refusal(what: str) -> SqlError:
+    """Return the 0A000 error for a use of `xmin` that would give a wrong result."""
+    return SqlError(
+        "0A000",
+        f"{what} is not supported",
+        detail="xmin identifies a version of a row, but not the transaction that wrote it.",
+        hint="Store pg_current_xact_id() in a column of type xid8, or follow changes with logical replication.",
+    )
+
+
 class SystemInformation(Protocol):
     """The runtime state and operations that a session provides to system views and functions.
 
@@ -558,6 +574,9 @@ class SystemInformation(Protocol):
 
     def transaction_snapshot(self, snapshot: int | None) -> str:
         """Return the pg_snapshot value for a snapshot (µs) that the transaction reads at, or for its current one."""
+
+    def note_id_source(self, source: IdSource) -> None:
+        """Record that the client's statement, or a routine in it, has read this. Raise 0A000 once it has read both."""
 
     def track_writers(self) -> list[int]:
         """Give the database's writers IDs. Return the 32-bit IDs of the open transactions of other regions."""

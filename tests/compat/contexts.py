@@ -1,8 +1,9 @@
 """Runs the queries of an SQL script in other contexts, such as views and routines, on Boreal and on PostgreSQL.
 
 A case is one query in one context. It runs just before the query's turn in the script, in a transaction or savepoint
-that is rolled back. Its outcome is the rows, the notices, the SQLSTATE and, if the query can write, the contents of the
-script's tables and sequences. A case does not count if PostgreSQL does not allow the query in that context.
+that is rolled back. Its outcome is the rows, the notices, the SQLSTATE and, if the query can write, the states of the
+script's sequences and the contents of the tables that it has changed. A case does not count if PostgreSQL does not
+allow the query in that context.
 """
 
 from __future__ import annotations
@@ -21,8 +22,8 @@ _QUERY = re.compile(r"(SELECT|VALUES|TABLE|WITH|\(|(INSERT|UPDATE|DELETE)\b.*\bR
 _ROUTINE = re.compile(r"FUNCTION (\w+)", re.IGNORECASE)
 _WRITING_WORDS = ("INSERT", "UPDATE", "DELETE", "nextval", "setval")
 _NOT_REPEATABLE = re.compile(
-    r"pg_\w*(advisory|replication_slot|logical|sleep|backend|export_snapshot)|pg_(cursors|prepared_statements|locks)"
-    r"|current_query|;.*;",
+    r"pg_\w*(advisory|replication_slot|logical|sleep|backend|export_snapshot)|pg_(cursor|prepared_statement|locks)"
+    r"|current_query|_if_assigned|;.*;",
     re.IGNORECASE | re.DOTALL,
 )
 """Matches queries whose effects outlast a rollback or that would see their context, and several statements."""
@@ -35,10 +36,14 @@ _VARYING = re.compile(r"\d\d:\d\d:\d\d\.\d+|\w{8}-\w{4}-4\w{3}-\w{4}-\w{12}")
 _NOT_ALLOWED = ("syntax error", "record type has not been registered")
 """The errors with which PostgreSQL refuses a query in a context only when it runs."""
 
+_EARLY_EFFECTS = "locks rows and calls functions before its rows are fetched"
+"""Boreal's warning about an intended difference (docs/reference/routines.md). The effects are still compared."""
+
 _numbers = count()
 _RELATIONS = """
-    SELECT oid::regclass, relkind FROM pg_class WHERE relnamespace = current_schema()::regnamespace
-    AND relkind IN ('r', 'S') AND has_table_privilege(oid, 'SELECT') ORDER BY relname"""
+    SELECT oid::regclass, relkind FROM pg_class
+    WHERE relnamespace IN (current_schema()::regnamespace, pg_my_temp_schema())
+    AND relkind IN ('r', 'S') AND has_table_privilege(oid, 'SELECT')"""
 
 
 @dataclass(frozen=True)
@@ -92,7 +97,7 @@ def _contexts(sql: str, names: Sequence[str]) -> Iterator[Context]:
         "EXECUTE": f"EXECUTE {text};",
         "INTO STRICT": f"{sql} INTO STRICT ctx_row; {show}",
     }
-    if sql[:6].upper() == "SELECT" and sql[6:].strip():  # Boreal refuses a PERFORM without any text.
+    if sql[:6].upper() == "SELECT":
         blocks["PERFORM"] = f"PERFORM {sql[6:]};"
     first_rows = {
         "INTO": f"{sql} INTO ctx_row; {show}",
@@ -114,7 +119,7 @@ class Outcome:
     is_refused: bool = False
     rows: list[object] = field(default_factory=list)
     notices: list[str] = field(default_factory=list)
-    effects: list[object] = field(default_factory=list)
+    effects: dict[str, list[str]] = field(default_factory=dict)
     names: list[str] = field(default_factory=list)
     keeps_plan: bool = True
     remarks: str = field(default="", compare=False)
@@ -122,10 +127,10 @@ class Outcome:
 
 @dataclass
 class Report:
-    """The number of cases by context, how many of them Boreal refused with 0A000, and the differences."""
+    """The number of cases by context, how many of them Boreal refused with 0A000 by message, and the differences."""
 
     cases: Counter[str] = field(default_factory=Counter)
-    unsupported_count: int = 0
+    unsupported: Counter[str] = field(default_factory=Counter)
     differences: list[str] = field(default_factory=list)
 
 
@@ -137,7 +142,8 @@ class _Runner:
         self._begin = "SAVEPOINT ctx" if is_in_transaction else "BEGIN"
         self._rollback = "ROLLBACK TO ctx; RELEASE ctx" if is_in_transaction else "ROLLBACK"
         listed = self._rows(f"{self._begin}; {_RELATIONS}") if may_write else []
-        self._relations = [((name or b"").decode(), (kind or b"").decode()) for name, kind in listed]
+        self._kinds = {(name or b"").decode(): (kind or b"").decode() for name, kind in listed}
+        self.before = self._contents()
         if may_write:
             self._ask(self._rollback)
 
@@ -172,9 +178,12 @@ class _Runner:
         if result.error:
             return Outcome(result.error["sqlstate"], remarks=f"{result.error['message']} {outcome.remarks}")
         outcome.rows, outcome.names = list(result.rows), [name for name, *_ in result.columns]
-        outcome.notices = [notice["message"] for notice in answer.notices]
-        if self._relations:
-            outcome.effects = self._contents()
+        outcome.notices = [notice["message"] for notice in answer.notices if _EARLY_EFFECTS not in notice["message"]]
+        outcome.effects = {
+            name: rows
+            for name, rows in self._contents().items()
+            if self._kinds[name] == "S" or rows != self.before[name]
+        }
         if self._query.unordered:
             outcome.rows = [] if context.shows_first_row else sorted(outcome.rows, key=repr)
             is_shown = not context.shows_first_row
@@ -188,16 +197,19 @@ class _Runner:
         self._ask("ROLLBACK TO ctx_plan")
         return [line.partition(":")[0].partition(" on ")[0] for line in lines]
 
-    def _contents(self) -> list[object]:
-        """Return the rows of the script's tables, and the states of its sequences."""
+    def _contents(self) -> dict[str, list[str]]:
+        """Return the rows of the script's tables, and the states of its sequences, by name."""
+        if not self._kinds:
+            return {}
         columns = {"S": "last_value, is_called", "r": "*"}
-        reads = [f"SELECT {columns[kind]} FROM {name}" for name, kind in self._relations]
+        reads = [f"SELECT {columns[kind]} FROM {name}" for name, kind in self._kinds.items()]
         results = self._ask("; ".join(reads)).results
-        return [sorted([_VARYING.sub("", repr(row)) for row in result.rows]) for result in results]
+        contents = [sorted([_VARYING.sub("", repr(row)) for row in result.rows]) for result in results]
+        return dict(zip(self._kinds, contents, strict=True))
 
     def copy_sequences(self, source: _Runner) -> None:
         """Give the sequences the states that they have in `source`, so that a difference does not cause others."""
-        for name in [name for name, kind in self._relations if kind == "S"]:
+        for name in [name for name, kind in self._kinds.items() if kind == "S"]:
             for (call,) in source._rows(f"SELECT format('%s, %L', last_value, is_called) FROM {name}"):
                 self._ask(f"SELECT setval({quote_string(name)}, {(call or b'').decode()})")
 
@@ -212,7 +224,7 @@ def compare_contexts(script: Path, boreal_dsn: str, oracle_dsn: str, one_in: int
         for number, query in enumerate(parse_script(text)):
             state = states.get(query.connection, "IDLE")
             is_chosen = _QUERY.match(query.sql) and not _NOT_REPEATABLE.search(query.sql) and not number % one_in
-            if is_chosen and not query.divergence and state != "INERROR":
+            if is_chosen and not query.divergence and query.skipped_contexts != "" and state != "INERROR":
                 writes = bool(may_write.search(query.sql))
                 ours, theirs = [
                     _Runner(side, query, is_in_transaction=state != "IDLE", may_write=writes) for side in sides
@@ -237,7 +249,7 @@ def _compare(boreal: _Runner, oracle: _Runner, query: Query, script: str, report
         if ours != theirs or theirs.sqlstate:
             boreal.copy_sequences(oracle)
         if ours.sqlstate == "0A000" and theirs.sqlstate != "0A000":
-            report.unsupported_count += 1
+            report.unsupported[ours.remarks[:80]] += 1
         elif ours != theirs:
             report.differences.append(
                 f"{script}:{query.line} [{context.name}]\n{query.sql}\n─ PostgreSQL: {theirs}\n─ Boreal: {ours}\n"
@@ -245,7 +257,10 @@ def _compare(boreal: _Runner, oracle: _Runner, query: Query, script: str, report
         return theirs
 
     sql = query.sql.rstrip().removesuffix(";")
+    if boreal.before != oracle.before:
+        boreal.copy_sequences(oracle)  # PostgreSQL leaves other gaps.
     plain = run(Context("lifted literals", sql))
     for context in () if plain.sqlstate else _contexts(sql, plain.names):
-        if not (context.setup.startswith("CREATE") and _CATALOG.search(sql)):
+        is_skipped = query.skipped_contexts and context.name.startswith(query.skipped_contexts)
+        if not (is_skipped or (context.setup.startswith("CREATE") and _CATALOG.search(sql))):
             run(context)

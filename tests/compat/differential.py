@@ -8,6 +8,7 @@ transaction, as in the simple query protocol. Comments in the script act as dire
     -- connection two as r        the same, logging in as role r when the connection is opened
     -- diverges: reason           an intended difference (docs/reference/compatibility.md); fails if there is none
     -- diverges extended: reason  the same, for the extended query protocol only
+    -- skip contexts NAME: reason leave the next query out of the contexts whose names begin with NAME (`contexts.py`)
 
 `COPY … FROM STDIN;` is followed by its data, terminated by a line that contains only `\\.`.
 
@@ -69,6 +70,7 @@ class Query:
     unordered: bool = False
     divergence: str = ""
     divergence_extended: str = ""
+    skipped_contexts: str | None = None
 
     def diverges(self, mode: str) -> bool:
         """Check whether the servers are expected to respond differently in protocol mode `mode`."""
@@ -127,6 +129,7 @@ def parse_script(text: str) -> list[Query]:
     """Split a script into its queries, in order, and apply the directives to them."""
     queries: list[Query] = []
     connection, unordered, divergence, extended = "one", False, "", ""
+    skipped: str | None = None
     pending: list[str] = []
     lines = text.split("\n")
     number = 0
@@ -144,13 +147,15 @@ def parse_script(text: str) -> list[Query]:
                 divergence = comment.removeprefix("diverges:").strip()
             elif comment.startswith("diverges extended:"):
                 extended = comment.removeprefix("diverges extended:").strip()
+            elif comment.startswith("skip contexts"):
+                skipped = comment.removeprefix("skip contexts").partition(":")[0].strip()
             continue
         if not pending and not stripped:
             continue
         pending.append(line)
         if stripped.endswith(";") and not sum(each.count("$$") for each in pending) % 2:
             sql = "\n".join(pending)
-            query = Query(sql, number - len(pending) + 1, connection, b"", unordered, divergence, extended)
+            query = Query(sql, number - len(pending) + 1, connection, b"", unordered, divergence, extended, skipped)
             if "FROM STDIN" in sql.upper() and not sql.lstrip().upper().startswith("EXPLAIN"):
                 data: list[str] = []
                 while number < len(lines) and lines[number] != "\\.":
@@ -162,7 +167,7 @@ def parse_script(text: str) -> list[Query]:
                 )
                 query.copy_data = "".join(data).encode()
             queries.append(query)
-            pending, unordered, divergence, extended = [], False, "", ""
+            pending, unordered, divergence, extended, skipped = [], False, "", "", None
     assert not pending, f"the script ends inside a statement: {pending}"
     return queries
 

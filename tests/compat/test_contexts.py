@@ -25,9 +25,9 @@ SLICE = [script for script in SCRIPTS if script.stem in ("output_names", "volati
 @pytest.mark.parametrize("script", SCRIPTS if FUZZ else SLICE, ids=lambda script: script.stem)
 def test_queries_in_every_context(boreal: Server, oracle: Oracle, script: Path) -> None:
     report = compare_contexts(script, boreal.dsn, oracle.dsn, one_in=1 if FUZZ else 7)
-    print(f"{report.cases.total()} cases, of which {report.unsupported_count} are unsupported")
+    print(f"{report.cases.total()} cases, of which {report.unsupported.total()} are unsupported")
     assert not report.differences, "\n".join([f"{len(report.differences)} differences", *report.differences[:20]])
-    assert FUZZ or (report.cases and not report.unsupported_count)
+    assert FUZZ or (report.cases and not report.unsupported)
 
 
 def test_a_key_without_a_qualifier_is_not_captured_by_a_column_list(boreal: Server) -> None:

@@ -61,11 +61,16 @@ class Arguments(NamedTuple):
     """Parameter values and type OIDs from Bind, for a command that plans its query at execution time.
 
     These commands are DECLARE, EXPLAIN and CREATE TABLE AS. In a routine, the values are those of `variables`.
+
+    Attributes:
+        prepared_plan: If the command's query is EXECUTE, returns the plan of the prepared statement. A new plan would
+            read the statement's date literals with the current settings.
     """
 
     values: Sequence[Any] = ()
     types: Sequence[int] = ()
     variables: Variables | None = None
+    prepared_plan: Callable[[], PlannedStatement | None] | None = None
 
 
 NO_ARGUMENTS = Arguments()

@@ -513,6 +513,8 @@ class PlanService:
         Raises:
             SqlError: 42P02 if the statement uses a parameter for which `arguments` has no value.
         """
+        if arguments.prepared_plan is not None and (prepared := arguments.prepared_plan()) is not None:
+            return prepared
         planned = self.plan_node(context, node, arguments.types, runs=runs, variables=arguments.variables)
         _check_given(planned, node, len(arguments.values))
         return planned

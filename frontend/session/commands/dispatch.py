@@ -423,7 +423,8 @@ def _declare(client: Client, node: ast.DeclareCursor, arguments: Arguments) -> S
         values = yield from client.runner.execute(
             partial(routines.as_steps, lambda: _values(client, prepared, execute))
         )
-        node, arguments = msgspec.structs.replace(node, query=query, source=""), Arguments(values, prepared.parameters)
+        node = msgspec.structs.replace(node, query=query, source="")
+        arguments = client.statements.arguments(prepared, values)
     yield from cursors.declare(client, node, arguments)
     return CommandResult("DECLARE CURSOR")
 
@@ -464,7 +465,7 @@ def _explain(client: Client, node: ast.Explain, arguments: Arguments) -> Steps:
             raise unsupported("EXPLAIN EXECUTE of a utility statement or an AS OF query")
         client.block.current()
         client.statements.plan(prepared)  # It fails if the result columns have changed.
-        given = Arguments(_values(client, prepared, node.statement), prepared.parameters)
+        given = client.statements.arguments(prepared, _values(client, prepared, node.statement))
         return (yield from explain_statement(client, msgspec.structs.replace(node, statement=query), given))
 
     rows = yield from client.runner.execute(attempt)
@@ -493,7 +494,7 @@ def _run_ddl(client: Client, node: ast.Statement, arguments: Arguments, report: 
         if not isinstance(query, ast.Select) or query.into is not None:
             raise SqlError("42809", "prepared statement is not a SELECT")
         client.statements.plan(prepared)  # It fails if the result columns have changed.
-        arguments = Arguments(_values(client, prepared, node.query), prepared.parameters)
+        arguments = client.statements.arguments(prepared, _values(client, prepared, node.query))
         node = msgspec.structs.replace(node, query=query)
     if client.block.statement.is_alone and _writes_last(node) and ENABLED.write_only_buffers:
         transaction.buffer.write_only = WriteOnlyBuffer()

@@ -722,7 +722,7 @@ class SessionRoutines:
         if not newer:
             return planned
         with block.hiding(newer):
-            return self._client.services.planner.plan_inner(self.context, node, arguments)
+            return self._client.services.planner.plan_inner(self.context, node, arguments._replace(prepared_plan=None))
 
     def _plan(self, query: Query, values: Values, key: Any) -> PlannedStatement:
         arguments = Arguments(values, (), query.binder_variables(values))

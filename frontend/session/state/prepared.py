@@ -6,6 +6,7 @@ A plan is looked up again whenever something that it depends on has changed (`Se
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -14,7 +15,14 @@ from frontend.errors import SqlError
 from frontend.evaluation.safepoints import PLANNING
 from frontend.services.plans.bulk_values import find_values, parameter_rows, plan_prepared
 from frontend.services.plans.parameter_lists import plan_lists
-from frontend.services.plans.plan_cache import NO_ARGUMENTS, PLANNABLE, BoundedCache, PlannedStatement, text_bytes
+from frontend.services.plans.plan_cache import (
+    NO_ARGUMENTS,
+    PLANNABLE,
+    Arguments,
+    BoundedCache,
+    PlannedStatement,
+    text_bytes,
+)
 from frontend.services.plans.plan_service import PARSED_TEXT_MAX
 from frontend.session.state import as_of
 from frontend.session.state.block_state import FAILED
@@ -214,6 +222,12 @@ class Statements:
             return self._planner.parse(statement.sql)[0].statement
         return statement.node
 
+    def arguments(self, statement: PreparedStatement, values: Sequence[Any]) -> Arguments:
+        """Return the arguments with which a command such as EXPLAIN runs the `syntax_tree` of a statement."""
+        if statement.node is _TEMPLATE or statement.node is LONG:  # Its plan takes other values, or is only an outline.
+            return Arguments(values, statement.parameters)
+        return Arguments(values, statement.parameters, prepared_plan=partial(self.plan, statement))
+
     def has_plan(self, statement: PreparedStatement) -> bool:
         """Check whether the statement has a valid plan, so that using it requires no slow work."""
         return statement.planned is not None and statement.validity == self._context.scope()
@@ -230,6 +244,9 @@ class Statements:
         if statement.validity == scope:
             return statement.planned
         if statement.node is _TEMPLATE:
+            if statement.planned and self._planner.is_still_valid(self._context, statement.planned, statement.validity):
+                statement.validity = scope
+                return statement.planned
             if self._plan_template(statement):
                 return statement.planned
             self._planner.plan_node(

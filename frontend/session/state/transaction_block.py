@@ -70,6 +70,7 @@ class TransactionBlock:
         transaction: The transaction's reads and writes; None until the snapshot is taken.
         cross_region_locks: Its lock table, if that spans regions.
         snapshot_catalog: The catalog at that snapshot.
+        snapshot_statement_us: The timestamp of the statement that took the snapshot, unless it is READ COMMITTED.
         draft: The transaction's private catalog, once it has run DDL.
         temporary: The session's temporary objects; None until it creates one.
         is_reader_waiting: A statement without a transaction (`reader`) may be waiting for a storage node.
@@ -86,7 +87,7 @@ class TransactionBlock:
         "_services", "_reader", "_requester", "_settings", "_view", "commit", "constraints", "counts", "draft",
         "exported", "guard", "is_historical", "is_reader_waiting", "is_used", "meter", "modes", "newest",
         "participants", "savepoints", "session", "snapshot_catalog", "state", "statement", "suspended", "temporary",
-        "transaction", "cross_region_locks",
+        "transaction", "cross_region_locks", "snapshot_statement_us", "_transaction_class",
     )  # fmt: skip
 
     def __init__(
@@ -102,7 +103,9 @@ class TransactionBlock:
         self.counts = services.sessions.counts_of(requester.database)
         self.state = IDLE
         self.transaction: Transaction | None = None
+        self._transaction_class = StrictTransaction if services.options.profile.is_strict else Transaction
         self.snapshot_catalog = self.newest.catalog
+        self.snapshot_statement_us = 0
         self.draft: CatalogDraft | None = None
         self.cross_region_locks: CrossRegionLocks | None = None
         self.temporary: TemporaryObjects | None = None
@@ -201,7 +204,7 @@ class TransactionBlock:
         transaction = self.transaction
         if transaction is None:
             modes, services = self.modes, self._services
-            transaction = (StrictTransaction if services.options.profile.is_strict else Transaction)(
+            transaction = self._transaction_class(
                 self._reader.store,
                 self._view.snapshot,  # recent enough: any read barrier that was needed has already run
                 services.backend.next_transaction_id,
@@ -216,6 +219,8 @@ class TransactionBlock:
                 meter=self.meter,
             )
             self.snapshot_catalog = self.newest.catalog if self.temporary is None else self.newest_catalog
+            if not modes.read_committed:
+                self.snapshot_statement_us = self.session.context.statement_timestamp
             if modes.is_rollback_only:  # NOWAIT locks rows at any isolation level
                 transaction.lock_manager = transaction.buffer.overflow = None
             if transaction.is_strict:

@@ -15,6 +15,7 @@ from frontend.evaluation.system_information import (
     ColumnValues,
     CursorRow,
     DatabaseActivity,
+    IdSource,
     JobRow,
     JournalControlData,
     JournalRange,
@@ -31,6 +32,7 @@ from frontend.evaluation.system_information import (
     Steps,
     TableActivity,
     UsageHour,
+    xmin_refusal,
 )
 from frontend.services.status_requests import ENDED
 from frontend.services.time_lookups import objection, unknown_time
@@ -93,11 +95,12 @@ class SessionInformation:
     It implements `frontend.evaluation.system_information.SystemInformation`.
     """
 
-    __slots__ = ("_activity", "_client")
+    __slots__ = ("_activity", "_client", "_id_source")
 
     def __init__(self, client: Client) -> None:
         self._client = client
         self._activity = RegionActivity(client)
+        self._id_source: tuple[int, IdSource] | None = None  # with the timestamp that identifies its statement
 
     @runs_in_node
     def assign_transaction_id(self) -> int:
@@ -107,6 +110,13 @@ class SessionInformation:
             return block.current().txid
         self._require_task()
         return block.commit.register()
+
+    def note_id_source(self, source: IdSource) -> None:
+        """Record that the client's statement, or a routine in it, has read this. Raise 0A000 once it has read both."""
+        statement_us, earlier = self._client.context.statement_timestamp, self._id_source
+        if earlier is not None and earlier[0] == statement_us and earlier[1] != source:
+            raise xmin_refusal("using xmin together with a snapshot function")
+        self._id_source = statement_us, source
 
     def transaction_snapshot(self, snapshot: int | None) -> str:
         """Return the pg_snapshot value for a snapshot (µs) that the transaction reads at, or for its current one."""
@@ -132,7 +142,11 @@ class SessionInformation:
         """Give the database's writers IDs. If they had none, repeat the statement with a newer snapshot if possible."""
         client, transaction = self._client, self._client.block.current()
         is_current = snapshot in (None, transaction.snapshot) and client.portals.oldest_snapshot is None
-        is_movable = transaction.is_read_committed or not client.block.has_several
+
+        # A fixed snapshot can move only if the statement that took it is undone. DO and CALL retry only their parts.
+        block = client.block
+        is_first = block.snapshot_statement_us == client.context.statement_timestamp or not block.has_several
+        is_movable = transaction.is_read_committed or (is_first and not block.statement.compounds)
         may_retry = is_current and is_movable and not transaction.results_sent
         if self._start_tracking(may_retry) and may_retry:
             raise MustRetry
@@ -142,7 +156,7 @@ class SessionInformation:
         block = self._client.block
         has_started = require_tracking(self._client, runs_again=runs_again)
         if has_started and runs_again and not block.current().is_read_committed:
-            block.reset_snapshot()  # The statement is the transaction's only one, and is about to be undone.
+            block.reset_snapshot()  # The statement is the transaction's first, and is about to be undone.
         return has_started
 
     @runs_in_node

@@ -154,7 +154,7 @@ def bind_statement(binding: StatementBinding, statement: ast.Statement) -> logic
         raise unsupported(type(statement).__name__.upper(), position=statement.position)
     if binding.needs_plan_checks:
         warn_of_geometric_fields(binding, plan)
-        plan = check_transaction_ids(plan)
+        plan = check_transaction_ids(plan, binding.variables)
     return logical.BoundStatement(
         plan=plan,
         columns=tuple([_described(column, binding) for column in columns]),

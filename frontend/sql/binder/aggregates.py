@@ -28,7 +28,7 @@ from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.sql.plan.equivalence import equivalent, has_hash, has_subquery
 from frontend.sql.plan.nodes import replace
-from frontend.sql.plan.walk import is_volatile, rewrite, walk, walk_local
+from frontend.sql.plan.walk import rewrite, walk, walk_local
 from frontend.types import oids
 
 Node = TypeVar("Node")
@@ -239,7 +239,7 @@ class Grouping:
             item for item in zip(self.keys, self.columns, strict=True) if has_subquery(item[0]) or not has_hash(item[0])
         ]
         volatile = self.query.binding.volatile and [
-            item for item in zip(self.keys, self.columns, strict=True) if is_volatile(item[0])
+            item for item in zip(self.keys, self.columns, strict=True) if varies(self.query, item[0])
         ]
 
         def replacement(expression: logical.Expression) -> logical.Expression | None:
@@ -247,12 +247,13 @@ class Grouping:
                 column = by_key.get(expression)
                 if column is not None and not isinstance(expression, logical.Constant | logical.ParameterRef):
                     return reference(column, expression.position)
+            # A sort key or a repeated set-returning call has its own identity, but takes the value of a group's key.
+            for key, column in volatile or ():
+                if is_alike(self.query, key, expression):
+                    return reference(column, expression.position)
             if not isinstance(expression, logical.ColumnRef):
                 for key, column in by_form:
                     if equivalent(key, expression):
-                        return reference(column, expression.position)
-                for key, column in volatile or ():  # A sort key has its own identity, but takes the value of a group's.
-                    if is_alike(self.query, key, expression):
                         return reference(column, expression.position)
                 return None
             if self.query.binding.owners.get(expression.id) is not self.query or expression.id in self._kept:

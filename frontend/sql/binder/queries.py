@@ -35,6 +35,7 @@ from frontend.sql.binder.sorting import default_sort_key, make_sort_key, unique_
 from frontend.sql.binder.statement import Query, StatementBinding, reference
 from frontend.sql.binder.targets import Target, bind_targets, resolve_unknown_targets
 from frontend.sql.binder.volatile_calls import (
+    drop_grouped_sets,
     drop_replaced_calls,
     is_alike,
     keep_literals,
@@ -447,6 +448,8 @@ class SelectBody(Body):
         used = (tuple(grouping.keys), tuple([call for call, _ in query.aggregates]))
         plan, query.set_returning = sets_below(plan, query, used)
         grouping.require_grouped([column.id for call, column in before if (call, column) not in query.set_returning])
+        if query.first_alike:
+            drop_grouped_sets(query, self.keys)
         shown = {place: grouping.columns[key] for place, key in self.target_keys.items()}
         for place, target in enumerate(self.targets):
             if place in shown:

@@ -162,6 +162,7 @@ class Variables(NamedTuple):
         relation, transition_tables: In a trigger function, the OID of the relation and the names of those tables.
         stored: The stored SQL-standard body that has the statement, or "". Its names were resolved when it was created,
             so they depend neither on the search path nor on privileges for schemas.
+        versions: The parameters that hold a row's `xmin`, as (number, index of the record's field or None).
     """
 
     columns: Sequence[logical.Column]
@@ -171,6 +172,7 @@ class Variables(NamedTuple):
     relation: int = 0
     transition_tables: tuple[str, ...] = ()
     stored: str = ""
+    versions: tuple[tuple[int, int | None], ...] = ()
 
 
 class LiteralContext:
@@ -290,6 +292,7 @@ class StatementBinding:
         self.variables = variables
         if variables is not None:
             self.parameters = [column.type for column in variables.columns]
+            self.needs_plan_checks = bool(variables.versions)
             self.shapes.update({-number: fields for number, fields in variables.shapes.items()})
             if variables.stored:
                 self.search_path, self.casts = ("pg_catalog",), casts_of(catalog, variables.stored)

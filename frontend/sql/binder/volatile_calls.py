@@ -106,6 +106,15 @@ def separate_sets(query: Query, values: Sequence[Value]) -> list[Value | logical
     return separated
 
 
+def drop_grouped_sets(query: Query, keys: Sequence[logical.Expression]) -> None:
+    """Remove the set-returning calls that repeat a key of GROUP BY, because their columns take the key's value."""
+    query.set_returning = [
+        (call, column)
+        for call, column in query.set_returning
+        if not any(is_alike(query, key, reference(column)) for key in keys)
+    ]
+
+
 def share_window_keys(query: Query, entries: Sequence[logical.Expression]) -> None:
     """Make each volatile key of a window the first of `entries` (output columns and keys) that is written alike."""
     known = list(entries)

@@ -151,6 +151,7 @@ def row_version(context: Context, reader: Reader, key: bytes) -> int:
     """
     if reader.written(key) is not None:
         return context.transaction_id & 0xFFFFFFFF
+    context.system.note_id_source("xmin")
     if key >= TEMPORARY_KEYS:  # These rows have no versions, but optimistic locking must still notice a change.
         return crc32(reader.peek(key) or b"")
     found = reader.store.get_version(key, reader.snapshot)

@@ -606,7 +606,8 @@ class _Parser(TokenStream):
         return tree.Assert(condition, self.expression(";") if self.accept(",") else None)
 
     def perform(self, word: str) -> tree.Run:
-        start, end = self.skip_to((";",))
+        # Like SELECT, PERFORM needs no output columns.
+        start, end = (self.starts[self.index],) * 2 if self.type == ";" else self.skip_to((";",))
         return tree.Run(self.sql(_SELECT + self.text[start:end], start - len(_SELECT)))
 
     def call_or_do(self, word: str) -> tree.Run:

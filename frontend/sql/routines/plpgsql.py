@@ -38,6 +38,7 @@ from frontend.sql.plan import logical
 from frontend.sql.routines import conversions, row_variables, sites, statements, trigger_rows
 from frontend.sql.routines.results import ALL, ON_DEMAND, WITHOUT_QUERIES
 from frontend.sql.routines.stack import PLACES
+from frontend.sql.routines.version_variables import find_version_variables
 from frontend.sql.system_catalog import registry
 from frontend.sql.system_catalog.members import member_name
 from frontend.types import oids
@@ -106,6 +107,8 @@ def compile_body(
         raise
     conflict = body.conflict or context.get_setting("plpgsql.variable_conflict") or "error"
     layout = sites.Layout(columns, validity, conflict, site.relation, site.transition_tables)
+    if "xmin" in routine.body.lower():
+        layout = layout._replace(versions=find_version_variables(body, columns))
     if relation is not None:
         types = types._replace(result=oids.RECORD, fields=types.binding.types.fields(columns[0].type))
     replaced: set[tree.Variable] = set()
@@ -641,6 +644,8 @@ class _Compiler:
             call = statements.ProcedureCall(self.layout, source)
             self.set_all(call.assigned, f"{self.name(call)}.run(session, {self.values(call.variables)})")
             return
+        if node.kind == "PERFORM" and statements.is_select_into(statement):
+            self.fail("42601", "query is SELECT INTO, but it should be plain SELECT")
         needs_one = into is not None and (into.strict or isinstance(statement, _WRITES))
         if into is None:
             result, parameters = self.result(source, 0)

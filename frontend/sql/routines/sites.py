@@ -16,7 +16,7 @@ Hot path: `Query.run`, `Conversion.apply`, `Evaluation.evaluate`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol
@@ -27,6 +27,7 @@ from frontend.evaluation.safepoints import STATEMENT_METHODS
 from frontend.sql.binder import statement as binder
 from frontend.sql.binder.expressions import bind
 from frontend.sql.binder.recording import ScopedContext, is_reusable, recorded
+from frontend.sql.binder.transaction_ids import check_versions
 from frontend.sql.binder.variables import parameter_value
 from frontend.sql.compiler.plan import can_run_inline
 from frontend.sql.compiler.row_writer import expression_function
@@ -155,6 +156,7 @@ class Layout(NamedTuple):
 
     Attributes:
         columns: The name and type of each variable, by number.
+        versions: The result of `find_version_variables`.
     """
 
     columns: Sequence[logical.Column]
@@ -163,6 +165,7 @@ class Layout(NamedTuple):
     relation: int = 0
     transition_tables: tuple[str, ...] = ()
     stored: str = ""
+    versions: frozenset[tuple[int, str]] = frozenset()
 
 
 def record_fields(value: tuple[Any, ...]) -> tuple[logical.Column, ...]:
@@ -255,7 +258,16 @@ class Site:
             layout.relation,
             layout.transition_tables,
             layout.stored,
+            tuple(self._versions(shapes)) if layout.versions else (),
         )
+
+    def _versions(self, shapes: Mapping[int, Sequence[logical.Column]]) -> Iterator[tuple[int, int | None]]:
+        """Yield the entries of `Variables.versions`, given the fields of the records."""
+        for number, variable in enumerate(self.variables, 1):
+            fields = [(index, field.name) for index, field in enumerate(shapes.get(number, ()))]
+            for index, name in [(None, ""), *fields]:
+                if (variable.number, name) in self.layout.versions:
+                    yield number, index
 
     def new_query(self, context: Context, variables: binder.Variables) -> binder.Query:
         """Return a query level at which to bind expressions over the variables."""
@@ -454,6 +466,8 @@ class Evaluation(Conversion):
         if node is None:
             return None
         value = bind(query, node)
+        if self.layout.versions:
+            check_versions(value, query.binding.variables)
         try:
             return self.finish(query, value) if is_simple(query, value) else None
         except UnknownFields:

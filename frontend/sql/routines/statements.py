@@ -13,6 +13,7 @@ from frontend.evaluation.context import Context
 from frontend.evaluation.large_values import check_element_count
 from frontend.settings.settings import parse_boolean
 from frontend.sql.binder.types import Types
+from frontend.sql.ddl.command_tags import command_name
 from frontend.sql.executor.array_assignment import assign_element
 from frontend.sql.functions.other_types.arrays import array_append, array_cat
 from frontend.sql.functions.text_output import output_text
@@ -208,6 +209,11 @@ def current_context() -> str:
 # ── statements with results ─────────────────────────────────────────────────────────────────────────────────────────
 
 
+def is_select_into(node: ast.Statement | None) -> bool:
+    """Check for the SELECT INTO that creates a table. In a body, that is most likely meant to assign to a variable."""
+    return isinstance(node, ast.CreateTable) and command_name(node) == "SELECT INTO"
+
+
 def require_no_rows(result: Result, is_query: bool) -> int:
     """Return the row count of a statement without INTO. Raise 42601 if it has a result."""
     if result.record is not None:
@@ -227,10 +233,12 @@ def first_row(result: Result) -> Record:
 
 def require_one_row(result: Result, is_strict: bool, is_dynamic: bool, detail: str | None) -> None:
     """Raise P0003 if a statement has returned several rows, and with `is_strict` P0002 if it has returned none."""
+    if result.record is None:
+        return  # `first_row` reports that.
     if result.processed > 1:
         hint = None if is_dynamic else "Make sure the query returns a single row, or use LIMIT 1."
         raise SqlError("P0003", "query returned more than one row", detail=detail, hint=hint)
-    if is_strict and not result.processed and result.record is not None:
+    if is_strict and not result.processed:
         raise SqlError("P0002", "query returned no rows", detail=detail)
 
 
@@ -274,7 +282,7 @@ class Dynamic:
         namespace = tree.Namespace(None, "")
         for variable in variables:
             namespace = tree.Namespace(namespace, variable.name, variable)
-        layout = self._layout._replace(columns=using_columns(arguments))
+        layout = self._layout._replace(columns=using_columns(arguments), versions=frozenset())
         try:
             statements = session.parse(text)
         except SqlError as error:
@@ -306,6 +314,9 @@ class Dynamic:
         for query in self.queries(session, text, arguments):
             if isinstance(query.node, ast.Transaction):
                 raise SqlError("0A000", "EXECUTE of transaction commands is not implemented")
+            if is_select_into(query.node) and self._rows_max != ON_DEMAND:  # A loop has its own error.
+                hint = "You might want to use EXECUTE ... INTO or EXECUTE CREATE TABLE ... AS instead."
+                raise SqlError("0A000", "EXECUTE of SELECT ... INTO is not implemented", hint=hint)
             result = query.run(session, values) if query.is_planned else session.atomically(query, values)
         return result
 

@@ -26,7 +26,7 @@ from frontend.types.arrays import VECTOR_ELEMENTS
 from frontend.types.collations import collation_by_oid, require_collation, written_collation
 from frontend.types.reg_types import set_name_resolver
 from frontend.types.registry import format_type, is_known_type
-from storage.catalog.objects import CompositeType, Relation, Role, Schema
+from storage.catalog.objects import PG_CATALOG_OID, CompositeType, Relation, Role, Schema
 from storage.encoding.ascii_case import lower_ascii
 
 _NAME_PART = re.compile(r'\s*+(?:"((?>[^"]++|"")++)"|([^\s."][^\s.]*+))\s*+(\.|\Z)')
@@ -167,19 +167,34 @@ def type_to_text(oid: int, context: Context) -> str | None:
 
     A row type has the name of its relation.
     """
+    if (name := system_type_text(oid, context)) is not None:
+        return name
     if is_known_type(oid):
         return format_type(oid)
-    name = _system_types().get(oid)
-    if name is not None:
-        return quote_identifier(name)
     if context.catalog.user_type(oid) is None and context.catalog.relation_of_type(oid) is None:
         return None
     return type_text(context, oid)
 
 
+def system_type_text(oid: int, context: Context) -> str | None:
+    """Return the name of a system relation's row type, an information_schema domain or an array of one, or None."""
+    if (found := _system_types().get(oid)) is None:
+        return None
+    schema, name, is_array = found
+    qualifier = "" if schema == "pg_catalog" or schema in context.search_path else f"{schema}."
+    return qualifier + quote_identifier(name) + "[]" * is_array
+
+
 @cache
-def _system_types() -> dict[int, str]:
-    return {row[0]: row[1] for row in catalog_rows.builtin_rows("pg_type")}
+def _system_types() -> dict[int, tuple[str, str, bool]]:
+    """Return (schema, name, whether it is the array of that type) by OID, for the types that only pg_type lists."""
+    place = {name: index for index, (name, *_) in enumerate(catalog_rows.catalog_relations()["pg_type"].columns)}
+    found: dict[int, tuple[str, str, bool]] = {}
+    for row in catalog_rows.builtin_rows("pg_type"):
+        if not is_known_type(row[0]) and (array := row[place["typarray"]]):
+            schema = "pg_catalog" if row[place["typnamespace"]] == PG_CATALOG_OID else "information_schema"
+            found[row[0]], found[array] = (schema, row[1], False), (schema, row[1], True)
+    return found
 
 
 def type_from_text(text: str, context: Context) -> int:
@@ -206,9 +221,9 @@ def _find_type(text: str, context: Context) -> int:
     schema = schemas[-1] if schemas else "pg_catalog"
     if schema not in registry.SYSTEM_SCHEMAS and context.catalog.schema(schema) is None:
         raise SqlError("3F000", f'schema "{schema}" does not exist')
-    wanted = f"_{name}" if node.dimensions else name
-    for oid, known in _system_types().items():
-        if known == wanted and schema == "pg_catalog":
+    searched = schemas[-1:] or ("pg_catalog", *context.search_path)
+    for oid, (known_schema, known, is_array) in _system_types().items():
+        if known_schema in searched and (known, is_array) == (name, bool(node.dimensions)):
             return oid
     refuse_missing(context.catalog, "type", name)
     raise SqlError("42704", f'type "{".".join(node.names)}{"[]" * bool(node.dimensions)}" does not exist')

@@ -97,6 +97,7 @@ SELECT * FROM arms_joined ORDER BY 1, 2, 3;
 -- Other queries move their conditions in the same way, and make as many volatile calls as in PostgreSQL.
 SELECT * FROM arms WHERE who < (SELECT 3) ORDER BY 1, 2;
 CREATE SEQUENCE calls;
+-- skip contexts EXISTS: the number of calls until the first match depends on the order of the stored rows
 SELECT * FROM arms WHERE who + 0 * nextval('calls') < 5 ORDER BY 1, 2;
 SELECT currval('calls');
 SELECT count(*) FROM allowed, generate_series(1, who) WHERE who > 1 AND nextval('calls') > 0;

@@ -124,7 +124,7 @@ BEGIN
   RAISE NOTICE '%', taken();
   FOR x IN SELECT take(id) FROM jobs ORDER BY id LOOP EXIT WHEN x = 11; END LOOP;
   RAISE NOTICE '%', taken();
-  FOR x IN EXECUTE 'SELECT take(id) FROM jobs' LOOP EXIT; END LOOP;
+  FOR x IN EXECUTE 'SELECT take(id) FROM jobs ORDER BY id' LOOP EXIT; END LOOP;
   RAISE NOTICE '% %', taken(), found;
   FOR x IN SELECT take(id) FROM jobs WHERE id < 0 LOOP END LOOP;
   RAISE NOTICE '% %', x, found;

@@ -74,3 +74,12 @@ DO LANGUAGE nolang 'x';
 DO LANGUAGE sql 'SELECT 1';
 DO LANGUAGE plpgsql;
 SELECT count(*) FROM t;
+-- PERFORM needs no columns. INTO needs a result, and must not create a table.
+DO $$ DECLARE n int; BEGIN PERFORM; GET DIAGNOSTICS n = ROW_COUNT; RAISE NOTICE '% %', n, FOUND; END $$;
+CREATE TABLE no_result (n int);
+DO $$ DECLARE r record; BEGIN INSERT INTO no_result VALUES (1), (2) INTO r; END $$;
+DO $$ DECLARE r record; BEGIN EXECUTE 'INSERT INTO no_result VALUES (1), (2)' INTO STRICT r; END $$;
+DO $$ DECLARE n int; BEGIN EXECUTE 'SELECT 1 AS one INTO n'; END $$;
+DO $$ DECLARE n int; BEGIN PERFORM 1 AS one INTO n; EXCEPTION WHEN syntax_error THEN RAISE NOTICE '%', SQLERRM; END $$;
+DO $$ BEGIN EXECUTE 'CREATE TABLE from_query AS SELECT 1 AS one'; END $$;
+SELECT to_regclass('n')::text, to_regclass('from_query')::text;

@@ -217,6 +217,7 @@ SAVEPOINT s;
 CREATE TABLE forbidden ();
 ROLLBACK TO s;
 COMMIT;
+-- skip contexts restored: only Boreal runs the restore, which the event triggers log
 SELECT * FROM log ORDER BY id;
 SELECT relname FROM pg_class WHERE relrowsecurity ORDER BY 1;
 DROP FUNCTION guard CASCADE;

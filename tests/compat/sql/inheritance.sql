@@ -52,6 +52,7 @@ DELETE FROM ONLY thing WHERE id IN (2, 3) RETURNING name;
 SELECT tableoid::regclass::text, * FROM mention;
 
 -- A write through the parent keeps the child's other columns, and maintains its indexes and constraints.
+-- unordered
 UPDATE thing SET size = id + 10 RETURNING tableoid::regclass::text, *;
 UPDATE thing SET name = 'm' WHERE name = 'l' RETURNING thing;
 SELECT * FROM link WHERE name = 'm';
@@ -66,6 +67,7 @@ UPDATE thing SET id = 20 WHERE id = 2;
 UPDATE thing SET name = DEFAULT WHERE id = 20;
 UPDATE ONLY thing SET name = 'only' RETURNING tableoid::regclass::text, id;
 UPDATE thing t SET size = o.size + 1 FROM thing o WHERE o.id = t.id - 1 AND o.name = 'only' RETURNING t.id, t.size, o.tableoid::regclass::text;
+-- unordered
 UPDATE link SET url = url || '2' WHERE id > 3 RETURNING *;
 UPDATE owned SET since = since + 1 RETURNING *;
 SELECT * FROM bookmark;

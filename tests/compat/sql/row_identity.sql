@@ -9,6 +9,7 @@ insert into c values (1);
 create function same() returns trigger language plpgsql as 'begin return new; end';
 create trigger same before insert or update on p for each row execute function same();
 create table kept (place tid);
+-- skip contexts: it stores a ctid, whose value differs
 with moved as (update p set id = id + 10 where ctid = (select min(ctid) from p) returning ctid) insert into kept table moved;
 select id from p2 where ctid = (table kept);
 table c;

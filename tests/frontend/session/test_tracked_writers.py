@@ -17,6 +17,8 @@ import pytest
 from psycopg import errors
 
 from frontend.session.state.tracked_writers import IDLE_US, KEPT_POLLS, poll_tracked_writers
+from tests.compat.differential import Side
+from tests.oracle import Oracle
 from tests.server import Server
 
 Connection = psycopg.Connection[Any]
@@ -126,10 +128,39 @@ def test_only_readers_of_ids_make_writers_pay(pair: Pair) -> None:
 def test_a_fixed_snapshot_from_before_the_first_use_is_refused_if_it_misses_a_writer(pair: Pair) -> None:
     pair.writer.execute(f"BEGIN; {INSERT}")
     pair.reader.execute(INSERT)
-    with pytest.raises(errors.SerializationFailure, match="could not list"):
-        pair.reader.execute(f"BEGIN ISOLATION LEVEL REPEATABLE READ; {XIP}")
+    with pytest.raises(errors.SerializationFailure, match="could not list") as caught:
+        pair.reader.execute(f"BEGIN ISOLATION LEVEL REPEATABLE READ; TABLE o; {XIP}")
+    assert caught.value.diag.message_hint == "Retry the transaction."
     pair.reader.execute("ROLLBACK; BEGIN ISOLATION LEVEL REPEATABLE READ")
     assert value(pair.reader, XIP) == [value(pair.writer, "SELECT txid_current()")]
+
+
+@pytest.mark.parametrize("level", ["REPEATABLE READ", "SERIALIZABLE READ ONLY"])
+@pytest.mark.parametrize("form", ["one message", "simple", "extended", "prepared", "function", "forked"])
+def test_the_first_statement_of_a_block_lists_the_open_writers(pair: Pair, level: str, form: str) -> None:
+    pair.reader.execute(f"CREATE FUNCTION xip() RETURNS bigint[] LANGUAGE plpgsql AS 'BEGIN RETURN ({XIP}); END'")
+    pair.writer.execute(f"BEGIN; {INSERT}")
+    pair.reader.execute(INSERT)
+    begin = f"BEGIN ISOLATION LEVEL {level}; SET LOCAL work_mem = '8MB'"
+    if form == "one message":
+        cursor = pair.reader.execute(f"{begin}; {XIP}")
+        while cursor.nextset():
+            pass
+    else:
+        pair.reader.execute(begin)
+        sql = {"function": "SELECT xip()", "forked": XIP + FORKED}.get(form, XIP)
+        cursor = pair.reader.execute(sql, binary=form == "extended", prepare=form == "prepared")
+    assert cursor.fetchall() == [([value(pair.writer, "SELECT txid_current()")],)]
+
+    pair.writer.execute("COMMIT")
+    assert value(pair.reader, "SELECT array_agg(id) FROM o") == [2]
+
+
+def test_a_fixed_snapshot_does_not_move_within_a_do_block(pair: Pair) -> None:
+    pair.writer.execute(f"BEGIN; {INSERT}")
+    pair.reader.execute("SET default_transaction_isolation = 'repeatable read'")
+    with pytest.raises(errors.SerializationFailure, match="could not list"):
+        pair.reader.execute(f"DO $$ BEGIN PERFORM FROM o; PERFORM {XMIN} FROM (VALUES (1)) v; END $$")
 
 
 def test_a_fixed_snapshot_does_not_pass_a_writer_that_has_committed_since(pair: Pair) -> None:
@@ -173,6 +204,7 @@ def test_tracking_ends_after_the_last_reader() -> None:
 
 def test_xmin_is_no_transaction_id(pair: Pair) -> None:
     number = "xmin::text::bigint"
+    pair.writer.execute(INSERT)
     for refused in (
         f"SELECT id FROM o WHERE {number} < txid_snapshot_xmin(txid_current_snapshot()) % 4294967296",
         "SELECT xmin, pg_current_snapshot() FROM o",
@@ -190,7 +222,7 @@ def test_xmin_is_no_transaction_id(pair: Pair) -> None:
         with pytest.raises(errors.FeatureNotSupported, match="xmin|backend_xid"):
             pair.reader.execute(refused.encode())
 
-    pair.reader.execute(f"BEGIN; {INSERT}")
+    pair.reader.execute(f"BEGIN; DELETE FROM o; {INSERT}")
     for allowed in (
         "SELECT count(*) FROM o WHERE xmin = pg_current_xact_id()::xid AND id > 0",
         "SELECT count(DISTINCT xmin::text) FROM o HAVING count(xmin) > 0",
@@ -199,3 +231,63 @@ def test_xmin_is_no_transaction_id(pair: Pair) -> None:
         "SELECT count(*) FROM pg_stat_activity WHERE age(backend_xid) < current_setting('port')::bigint",
     ):
         assert value(pair.reader, allowed) == 1
+
+
+VERSIONS = """
+    INSERT INTO o VALUES (1, 7); INSERT INTO cp VALUES (1, pg_current_xact_id());
+    CREATE VIEW versions AS SELECT xmin AS version, id, n FROM o;
+    CREATE FUNCTION version_of(bigint) RETURNS bigint RETURN (SELECT xmin::text::bigint FROM o WHERE id = $1)"""
+HORIZON = "txid_snapshot_xmin(txid_current_snapshot()) % 4294967296"
+
+
+def block(code: str) -> bytes:
+    variables = "v bigint; w bigint; t xid; me xid8; r record; c CURSOR FOR SELECT n, xmin FROM o;"
+    return f"DO $$ DECLARE {variables} BEGIN {code}; END $$".encode()
+
+
+def test_xmin_is_no_transaction_id_in_a_variable(pair: Pair) -> None:
+    pair.writer.execute(VERSIONS)
+    for refused in (
+        f"SELECT xmin::text::bigint INTO v FROM o; ASSERT v < {HORIZON}",
+        f"w := {HORIZON}; SELECT version::text::bigint INTO v FROM versions; ASSERT v < w",
+        f"w := {HORIZON}; EXECUTE 'SELECT xmin::text::bigint FROM o' INTO v; ASSERT v < w",
+        f"v := version_of(1); ASSERT v < {HORIZON}",
+        "w := txid_current() % 4294967296; SELECT xmin::text::bigint INTO v FROM o; ASSERT v < w",
+        "t := (SELECT xmin FROM o); v := t::text::bigint + 1; PERFORM FROM cp WHERE v >= x::text::bigint",
+        "SELECT n, xmin INTO v, t FROM o; ASSERT age(t) > 0",
+        "FOR r IN SELECT *, xmin FROM o LOOP ASSERT r.xmin::text::bigint < txid_current(); END LOOP",
+        "FOR r IN c LOOP PERFORM pg_xact_status(r.xmin::text::xid8); END LOOP",
+        "OPEN c; FETCH c INTO v, t; PERFORM FROM cp WHERE x::xid = t",
+        "SELECT x INTO me FROM cp; PERFORM FROM o WHERE xmin = me::xid",
+        "SELECT * INTO r FROM cp; PERFORM FROM o WHERE xmin = r.x::xid",
+    ):
+        with pytest.raises(errors.FeatureNotSupported, match="xmin"):
+            pair.reader.execute(block(refused))
+
+
+def test_an_xmin_that_is_unused_or_only_identifies_a_version_is_allowed(pair: Pair, oracle: Oracle) -> None:
+    statements = [
+        b"SELECT id, pg_current_snapshot() IS NOT NULL FROM versions",
+        b"SELECT n FROM (SELECT xmin, * FROM o) v WHERE pg_snapshot_xmax(pg_current_snapshot()) > '1'",
+        b"SELECT (v).n FROM versions v WHERE (v).id > 0 ORDER BY (v).n",
+        b"SELECT max((whole).n) FROM (SELECT v AS whole FROM versions v) q",
+        b"SELECT xmin FROM o; SELECT pg_current_snapshot() IS NOT NULL",
+        block("SELECT xmin, n INTO t, v FROM o; ASSERT v > 0; ASSERT t <> pg_current_xact_id()::xid"),
+        block("FOR r IN c LOOP ASSERT r.n < 8; UPDATE o SET n = n + 1 WHERE xmin = r.xmin; ASSERT FOUND; END LOOP"),
+        block("SELECT xmin::text::bigint INTO v FROM o; INSERT INTO cp VALUES (txid_current() * 0, NULL)"),
+        block(f"SELECT xmin INTO me FROM (SELECT {XMIN} AS xmin) s; ASSERT me <= pg_current_xact_id()"),
+        b"SELECT n, (SELECT count(*) FROM cp) FROM o",
+    ]
+
+    def last_rows(connection: Connection, sql: bytes) -> object:
+        cursor = connection.execute(sql)
+        while cursor.nextset():
+            pass
+        return cursor.description and cursor.fetchall()
+
+    pair.writer.execute(VERSIONS)
+    with closing(Side(oracle.dsn, "unused_xmin", "simple")) as side:
+        side.connection("one")
+        expected = side.connections["one"].execute(f"{SCHEMA}; {VERSIONS}").connection
+        for sql in statements:
+            assert last_rows(pair.reader, sql) == last_rows(expected, sql), sql

@@ -26,6 +26,7 @@ from frontend.sql.functions.numeric.numeric_division import EXACT
 from frontend.sql.functions.numeric.numeric_operators import digit_count
 from frontend.sql.parser.statements import parse_type
 from frontend.sql.system_catalog.object_ddl import type_text
+from frontend.sql.system_catalog.object_names import system_type_text
 from frontend.types import oids
 from frontend.types.arrays import dimensions, flatten
 from frontend.types.datetime import Interval
@@ -212,7 +213,9 @@ def pg_typeof(value: Any, *, argument_types: tuple[int, ...]) -> int:
 def format_type_of(context: Context, oid: int | None, typmod: int | None) -> str | None:
     if oid is None:
         return None
-    return format_type(oid, typmod) if oid < oids.FIRST_USER_OID else type_text(context, oid, typmod)
+    if oid >= oids.FIRST_USER_OID:
+        return type_text(context, oid, typmod)
+    return system_type_text(oid, context) or format_type(oid, typmod)
 
 
 _NO_SUCH_OBJECT = frozenset(

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 @scalar(*SNAPSHOT_FUNCTIONS, context=True)
 def pg_current_snapshot(context: Context, view: Reader | None = None) -> str:
     """Describe the statement's snapshot. The plan of a cursor or a STABLE routine passes the `view` that it reads."""
+    context.system.note_id_source("snapshot")
     return context.system.transaction_snapshot(None if view is None else view.snapshot)
 
 
