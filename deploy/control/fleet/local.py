@@ -37,7 +37,9 @@ from deploy.control.service.server import prepare_directory, run_service
 from deploy.control.service.settings import ADDRESSES_NAME, FLEET_KEY_NAME, ServiceSettings
 from deploy.server.config import ConfigError
 from deploy.server.data_directory import LAUNCHER_NAME, holder, lock, wait_until_free
+from deploy.server.sandbox.durations import parse_wan
 from deploy.server.sandbox.faults import (
+    ClusterError,
     FaultSettings,
     Wan,
     change_faults,
@@ -46,7 +48,6 @@ from deploy.server.sandbox.faults import (
     write_delays,
     write_faults,
 )
-from deploy.server.sandbox.local_cluster import ClusterError, parse_wan
 from journal.durable_files import replace_file
 from journal.errors import BorealError
 from journal.system.linux import exit_with_parent
@@ -100,10 +101,14 @@ class FleetFaults:
         """Step the wall clock of a host's nodes to this far ahead of the machine's. The service keeps the true time."""
         change_faults(self._files[host], skew_us=skew_us)
 
+    def slow_disk(self, host: int, delay_ms: float) -> None:
+        """Add `delay_ms` to every fsync of the journals on a host."""
+        change_faults(self._files[host], disk_delay_ms=delay_ms)
+
     def heal(self) -> None:
-        """Clear all partitions and clock skew. Delays remain."""
+        """Clear all partitions, disk latency and clock skew. Network delays remain."""
         for file in self._files:
-            change_faults(file, cut=(), skew_us=0)
+            change_faults(file, cut=(), skew_us=0, disk_delay_ms=0.0)
 
 
 class LocalFleet:
@@ -164,8 +169,13 @@ class LocalFleet:
         for number in self._named([name]):
             self._faults.skew(number, skew_us)
 
+    def slow_disk(self, name: str, delay_ms: float) -> None:
+        """Add `delay_ms` to every fsync of the hosts' journals."""
+        for number in self._named([name]):
+            self._faults.slow_disk(number, delay_ms)
+
     def heal(self) -> None:
-        """Clear all partitions and clock skew."""
+        """Clear all partitions, disk latency and clock skew."""
         self._faults.heal()
 
     def _named(self, names: Sequence[str]) -> dict[int, ServiceSettings]:
@@ -324,15 +334,20 @@ def _free_ports(count: int) -> list[int]:
 
 
 def _layout(settings: ServiceSettings, regions: Sequence[str], zone_count: int) -> list[ServiceSettings]:
+    """Return the settings of one local host for each zone of each region. The first uses `settings.directory`."""
     hosts: list[ServiceSettings] = []
     zones = [(region, region + letter) for region in regions for letter in "abcdef"[:zone_count]]
+
+    # A host keeps the ports of an earlier run, so those are not given to another, although they are free now.
     earlier = {host.availability_zone: host for host in _read_layout(settings.directory)}
     taken = {port for host in (settings, *earlier.values()) for port in (host.pg_port, host.api_port, host.fleet_port)}
     free = list(set(_free_ports(3 * len(zones) + len(taken))) - taken)
+
     for region, zone in zones:
         host = replace(settings, region=region, availability_zone=zone, fleet_host=ADDRESS)
         directory = settings.directory / "hosts" / zone if hosts else settings.directory
         if hosts:
+            # The other hosts join the first, which alone has the configured ports and logs routine events.
             host = replace(host, fleet_seeds=(f"{ADDRESS}:{hosts[0].fleet_port}",), pg_port=0, api_port=0)
             host = replace(host, log_level="warning" if host.log_level == "info" else host.log_level)
         kept = earlier.get(zone, host)

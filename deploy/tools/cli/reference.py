@@ -28,7 +28,7 @@ import msgspec
 
 from deploy.control.service.metrics import SERVICE_GAUGES
 from deploy.control.service.settings import CLUSTER_DEFAULTS, CLUSTER_TUNABLE, ServiceSettings
-from deploy.server.config import SECTIONS
+from deploy.server.config import FLEET_SETTINGS, SECTIONS, RangeSettings
 from deploy.server.monitoring.alerts import rules_file
 from deploy.server.monitoring.dashboard import dashboard_file
 from deploy.server.monitoring.metrics import METRICS
@@ -97,14 +97,20 @@ def setting_meanings(settings: type) -> dict[str, str]:
 def _kind(hint: object) -> str:
     """Describe a type hint for the documentation, for example `integer ≥ 1` or `one of a, b`."""
     origin = typing.get_origin(hint)
+
+    # msgspec's constraints, `Annotated[int, Meta(ge=1)]`, become a range after the type. An upper bound comes with a
+    # lower one.
     if origin is typing.Annotated:
         inner, *metas = typing.get_args(hint)
         low, high = (
             next((getattr(meta, bound) for meta in metas if getattr(meta, bound, None) is not None), None)
             for bound in ("ge", "le")
         )
-        bounds = [f"{low} … {high}"] if high is not None else [f"≥ {low}"] if low is not None else []
-        return " ".join([_kind(inner), *bounds])
+        if high is not None:
+            return f"{_kind(inner)} {low} … {high}"
+        return _kind(inner) if low is None else f"{_kind(inner)} ≥ {low}"
+
+    # Containers and unions are described by their parts.
     if origin is typing.Literal:
         return "one of " * (len(typing.get_args(hint)) > 1) + ", ".join(_code(value) for value in typing.get_args(hint))
     if origin is dict:
@@ -113,9 +119,6 @@ def _kind(hint: object) -> str:
         return "list; each " + _kind(typing.get_args(hint)[0])
     if origin in (typing.Union, types.UnionType):
         return " or ".join(_kind(each) for each in typing.get_args(hint))
-    if isinstance(hint, type) and issubclass(hint, msgspec.Struct):
-        fields = typing.get_type_hints(hint, include_extras=True)
-        return "table with " + ", ".join(f"{_code(name)} ({_kind(fields[name])})" for name in hint.__struct_fields__)
     return {str: "text", int: "integer", float: "number", bool: "boolean"}[typing.cast("type[object]", hint)]
 
 
@@ -132,12 +135,19 @@ The names that the setting `optimizations_off` accepts. See [how they are tested
 
 
 def _settings_table(models: Sequence[type[msgspec.Struct]], command: click.Command, *, stable: bool) -> str:
+    """Return the Markdown table of the stable settings in `models`, or of all the others."""
     meanings = {name: meaning for model in models for name, meaning in setting_meanings(model).items()}
     flags = {parameter.name: parameter.opts[0] for parameter in command.params}
     rows = []
     for field in (field for model in models for field in msgspec.structs.fields(model)):
         if (field.name in STABLE_SETTINGS) != stable:
             continue
+        # Only a fleet gives these to a node, so the node's own reference omits them.
+        if field.name in FLEET_SETTINGS and models is SECTIONS:
+            continue
+
+        # A mutable default has a factory instead of a value. A setting is also a flag if the command has one of its
+        # name.
         name, default = field.name, field.default_factory() if field.default is msgspec.NODEFAULT else field.default
         shown = ", ".join(default) if isinstance(default, tuple | dict) else default
         flag = f" Flag: {_code(flags[name])}." if name in flags else ""
@@ -145,12 +155,16 @@ def _settings_table(models: Sequence[type[msgspec.Struct]], command: click.Comma
     return _table(("setting", "meaning"), rows)
 
 
+def _cluster_default(name: str) -> str:
+    """Describe the default of a key of `cluster_settings`, and its meaning if a single node lacks the setting."""
+    if name in FLEET_SETTINGS:
+        return f"{_code(getattr(RangeSettings(), name))}. {setting_meanings(RangeSettings)[name]}"
+    return _code(CLUSTER_DEFAULTS[name]) if name in CLUSTER_DEFAULTS else "as for a node"
+
+
 def settings_page() -> str:
     """Generate docs/reference/settings.md."""
-    tunable = [
-        (_code(name), _code(CLUSTER_DEFAULTS[name]) if name in CLUSTER_DEFAULTS else "as for a node")
-        for name in sorted(CLUSTER_TUNABLE)
-    ]
+    tunable = [(_code(name), _cluster_default(name)) for name in sorted(CLUSTER_TUNABLE)]
     return f"""# Settings
 
 Most installations need only the stable settings in the first two tables, which keep their meaning from release to

@@ -18,7 +18,7 @@ from pg8000.exceptions import DatabaseError, InterfaceError
 from pg8000.native import Connection
 from rich.cells import cell_len
 
-from deploy.tools.cli.discovery import CLUSTER_DIRECTORY, NODE_DIRECTORY, START_HINT
+from deploy.tools.cli.discovery import NODE_DIRECTORY, START_HINT
 from deploy.tools.cli.errors import CommandError, describe
 from deploy.tools.cli.target import Target
 from journal import system
@@ -78,7 +78,7 @@ class Client(Connection):  # type: ignore[misc]  # pg8000 has no type annotation
         except OSError as error:
             if target.is_guess:
                 raise CommandError(
-                    f"found no running node in ./{NODE_DIRECTORY}, in ./{CLUSTER_DIRECTORY} or on port {target.port}",
+                    f"found no running node in ./{NODE_DIRECTORY} or on port {target.port}",
                     START_HINT,
                 ) from None
             raise _Unavailable(f"could not connect to {place}: {error}") from error
@@ -305,6 +305,7 @@ def _report(data: bytes, text: str) -> None:
 
 def aligned(columns: Sequence[dict[str, Any]], rows: Sequence[Sequence[str | None]]) -> str:
     """Format a result in psql's aligned format, given pg8000's column descriptions. Lines have no trailing spaces."""
+    # A cell is the list of its lines. Widths are in terminal columns, of which a wide character takes two.
     cells = [[(value or "").expandtabs().split("\n") for value in row] for row in rows]
     names = [column["name"] for column in columns]
     widths = [
@@ -317,6 +318,7 @@ def aligned(columns: Sequence[dict[str, Any]], rows: Sequence[Sequence[str | Non
         left = int(spare * left_share)
         return " " * (left + 1) + text + " " * (spare - left)
 
+    # Headings are centered, and numbers are aligned right. A plus marks a value that continues on the next line.
     lines = ["|".join(pad(name, index, 0.5) + " " for index, name in enumerate(names))]
     lines.append("+".join("-" * (width + 2) for width in widths))
     for row in cells:

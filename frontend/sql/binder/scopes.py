@@ -202,6 +202,8 @@ class TableSource(Source):
         if not self._secured:
             self._secured = True
             self._security = barrier(self)
+
+        # The scan reads the columns that the query uses, and those that the row-level security policies need.
         attributes = self._scanned
         if attributes is None:
             attributes = tuple(sorted(self._columns))
@@ -215,6 +217,8 @@ class TableSource(Source):
             alias=self.alias,
             attributes=attributes,
         )
+
+        # Partitions, children or the plan of a view take the place of the plain scan, with the same columns.
         scan: logical.Plan = own
         if (self.table.partition_key is not None or self.table.children) and not self.is_only:
             from frontend.sql.binder.partitions import partitioned_scan
@@ -222,6 +226,8 @@ class TableSource(Source):
             scan = partitioned_scan(self.query.binding, own)
         if self.view_plan is not None:
             scan = _view_as_scan(self.view_plan, own.columns, attributes)
+
+        # The policies are a security barrier: only leakproof conditions of the query may move below this filter.
         if self._security is not None:
             scan = logical.Filter(columns=scan.columns, input=scan, condition=self._security, security=True)
             scan = behind_barrier(scan, self.barriers) if self.barriers else scan
@@ -589,6 +595,8 @@ def system_column(item: NamespaceItem, name: str, position: int) -> logical.Expr
         raise SqlError("42P10", message, position=position)
     if item.source is not None and item.source.privileges is not None:
         item.source.privileges.select(SYSTEM_COLUMNS[name][0])
+
+    # A stored table. Its scan supplies the column, except where the row is one that the statement writes.
     if name == "tableoid" and item.source is not None and item.source.written_partition is not None:
         return replace(item.source.written_partition, position=position)
     if isinstance(item.source, TableSource):
@@ -602,10 +610,14 @@ def system_column(item: NamespaceItem, name: str, position: int) -> logical.Expr
         if name == "tableoid":
             return logical.Constant(type=oids.OID, value=item.source.table.oid, position=position)
         raise not_written_yet(name, position)
+
+    # A system catalog has them too, but its rows have no address.
     if isinstance(item.source, VirtualSource) and item.source.relation.is_table:
         if name == "ctid":
             raise unsupported("system column ctid of a system catalog or a sequence", position=position)
         return reference(item.source.use(SYSTEM_COLUMNS[name][0]), position)
+
+    # A row that is not read from a table, as in RETURNING or a constraint, has only what is known without storage.
     if name == "tableoid" and item.relation_oid and isinstance(item.source, RowSource):
         if item.source.query.kind in ("CHECK", "GENERATED AS"):  # A copy or a dump would keep this table's OID.
             raise unsupported("tableoid in a CHECK constraint or a generated column", position=position)

@@ -95,7 +95,7 @@ def check_versions(plan: logical.Plan | logical.Expression, variables: Variables
     if not (columns or held):
         return
 
-    origin = _Origin(plan, columns, held)
+    # Collect the expressions whose order matters, and those that are used as an ID or compared with a stored one.
     ordered = [one for one, _ in _compared(plan, _ORDERINGS)] + [key.expression for key in find(plan, logical.SortKey)]
     mixed = [one for one, other in _compared(plan, ("=", "<>")) if _has_stored_id(other)]
     for call in find(plan, (logical.Call, logical.AggregateCall, logical.WindowCall)):
@@ -103,8 +103,11 @@ def check_versions(plan: logical.Plan | logical.Expression, variables: Variables
             ordered += call.arguments
         elif call.signature.startswith(_ID_FUNCTIONS):
             mixed += call.arguments
+
+    origin = _Origin(plan, columns, held)
     if any(map(origin.reaches, mixed)):
         raise xmin_refusal("using xmin as a transaction ID")
+    # Only a numeric order could be mistaken for the order of commits, so sorting the value's text is allowed.
     if any(each.type in _NUMBERS and origin.reaches(each) for each in ordered):
         raise xmin_refusal("ordering rows by xmin")
 

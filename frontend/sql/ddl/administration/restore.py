@@ -55,6 +55,7 @@ from storage.encoding.rows import table_decoder
 def restore_table(environment: DdlEnvironment, node: RestoreTable) -> Steps:
     """Execute RESTORE TABLE."""
     draft, position = environment.draft, node.journal_position
+    # Compare the catalogs just before and after that commit. Each table brings the descendants that it lost too.
     snapshot = environment.commit_ts(position) - 1
     then, after = environment.catalog_at(snapshot), environment.catalog_at(snapshot + 1)
     emptied, chosen = emptied_tables(then, after), dict[int, Table]()
@@ -69,11 +70,15 @@ def restore_table(environment: DdlEnvironment, node: RestoreTable) -> Steps:
         environment.context.principal.require_owner(table)
     # An erasure that is requested before COMMIT must not be followed by new copies of its rows.
     environment.transaction.reads.ranges.append((ERASURE_KEY, ERASURE_KEY + b"\1"))
+
+    # Create the dropped tables again, under new OIDs (`numbers`). The truncated ones still exist.
     restoration = _Restoration(environment, then, snapshot, position)
     numbers = restoration.create([table for oid, table in chosen.items() if oid not in after.objects])
     for table in chosen.values():
         if table.oid not in numbers:
             yield from restoration.prepare_truncated(table)
+
+    # Copy the rows of all tables before any foreign key is enforced, since they may reference each other.
     pairs = [(old, draft.catalog.table(numbers.get(oid, oid))) for oid, old in chosen.items()]
     for old, table in pairs:
         was, now = (
@@ -150,6 +155,7 @@ class _Restoration:
                 [each for each in acl if each[0] not in gone and (each[1] == item.owner or not lost_grantor)]
             )
 
+        # A table cannot return without its parent. It keeps only the children that return with it (`own`).
         if not isinstance(item, Table):
             return replace(item, acl=kept(item.acl))
         for oid in sorted({item.parent, *item.inherits} - own - {0}):
@@ -157,7 +163,7 @@ class _Restoration:
                 f'restoring table "{item.name}" without its parent "{self._then.table(oid).name}"',
                 hint=self._refusal(item, "").hint,
             )
-        policies = [
+        policies = [  # A policy goes if none of its roles remains.
             replace(each, roles=tuple([oid for oid in each.roles if oid not in gone])) for each in item.policies
         ]
         return replace(
@@ -174,6 +180,9 @@ class _Restoration:
     def _require_dependencies(self, item: CatalogObject, own: set[int]) -> None:
         """Raise 55000 unless the objects that a record uses, apart from those with the OIDs `own`, still fit it."""
         then, catalog = self._then, self._draft.catalog
+
+        # Collect what the record used at the old snapshot: directly, in its stored texts, and through extensions. An
+        # extension's functions and operator classes have no records, so the extension stands for them.
         used = {*oids_in(item), *named_roles(item)}
         for definition in definitions_of(item):
             used |= {*used_oids(references_of(definition.stored)), *oids_in(references_of(definition.stored))}
@@ -182,6 +191,8 @@ class _Restoration:
             classes = [extension_class(then, part.operator_class, part.type, item.method) for part in item.key]
             needed = {each.extension for each in classes if each is not None}
             used |= {each.oid for each in then.all_of(Extension) if each.name in needed}
+
+        # Each must still exist with the same column types. `rely_on` makes concurrent DDL on it conflict.
         for old in filter(None, [then.objects.get(record_of(then, oid)) for oid in sorted(used - own)]):
             now = catalog.objects.get(old.oid)
             if now is None:

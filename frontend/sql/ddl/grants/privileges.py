@@ -222,11 +222,16 @@ def apply(environment: DdlEnvironment, target: Target, change: Change) -> None:
     principal, access = context.principal, target.access
     every = GRANTABLE_PRIVILEGES[access.kind]
     wanted = all_codes(access.kind, is_grant=change.grant) if change.letters is None else change.letters
+
+    # The change is recorded under the role, among those that the current one can act as, with the most grant options.
     visible = access if target.context is None else access._replace(acl=target.context.acl + access.acl)
     grantor, held = best_grantor(principal, visible, change.letters or ALL_PRIVILEGES[access.kind])
     held &= options(wanted)
     if not held and not (Principal(principal.catalog, grantor).held(visible) | target.more) & _with_options(every):
         raise denied(target.kind, target.name)
+
+    # A role with some privilege on the object only gets a warning for those that it cannot grant. With ALL PRIVILEGES
+    # (`letters` is None), the warning comes only if it can grant none.
     possible = frozenset([letter for letter in wanted if letter + "*" in held])
     if not possible or (change.letters is not None and possible != wanted):
         how = "granted" if change.grant else "revoked"
@@ -235,6 +240,7 @@ def apply(environment: DdlEnvironment, target: Target, change: Change) -> None:
         if possible:
             text = f"not all privileges {'were' if change.grant else 'could be'} {how} for {what}"
         context.notice("01007" if change.grant else "01006", text, severity="WARNING")
+
     acl = access.acl
     for grantee in change.grantees:
         now = access._replace(acl=acl)
@@ -392,23 +398,28 @@ def _targets(environment: DdlEnvironment, node: ast.Grant, builtins: BuiltinAcls
             return [_database(environment, parts[-1]) for parts in node.objects]
         case "function" | "procedure" | "routine":
             if node.all_in_schema:
-                schemas, kinds = _schemas(environment, node), KINDS[node.object_kind]
-                catalog = environment.draft.catalog
-                procs = [(extension.schema, proc) for extension, proc in installed_functions(catalog)]
-                for proc in (*all_procs(), *QUALIFIED_PROCS):
-                    procs.append((registry.SYSTEM_SCHEMAS[proc.name.rpartition(".")[0] or "pg_catalog"], proc))
-                chosen = [
-                    each for each in catalog.all_members(Routine) if each.schema in schemas and each.kind in kinds
-                ]
-                return [_relation(environment, each) for each in chosen] + [
-                    _builtin(environment, builtins, "function", proc.oid, proc.name.rpartition(".")[2])
-                    for schema, proc in procs
-                    if schema in schemas and proc.kind in kinds
-                ]
+                return _routines_in_schemas(environment, node, builtins)
             return [_function(environment, builtins, node.object_kind, function) for function in node.functions]
         case "type" | "domain":
             return [_type(environment, builtins, parts, domain=node.object_kind == "domain") for parts in node.objects]
     raise unsupported(f"{'GRANT' if node.grant else 'REVOKE'} ON {node.object_kind.upper()}")
+
+
+def _routines_in_schemas(environment: DdlEnvironment, node: ast.Grant, builtins: BuiltinAcls) -> list[Target]:
+    """Return the targets of ALL FUNCTIONS, PROCEDURES or ROUTINES IN SCHEMA."""
+    schemas, kinds = _schemas(environment, node), KINDS[node.object_kind]
+    catalog = environment.draft.catalog
+
+    # The functions of extensions and the built-in ones have no records, so their ACLs are kept in `builtins`.
+    procs = [(extension.schema, proc) for extension, proc in installed_functions(catalog)]
+    for proc in (*all_procs(), *QUALIFIED_PROCS):
+        procs.append((registry.SYSTEM_SCHEMAS[proc.name.rpartition(".")[0] or "pg_catalog"], proc))
+    chosen = [each for each in catalog.all_members(Routine) if each.schema in schemas and each.kind in kinds]
+    return [_relation(environment, each) for each in chosen] + [
+        _builtin(environment, builtins, "function", proc.oid, proc.name.rpartition(".")[2])
+        for schema, proc in procs
+        if schema in schemas and proc.kind in kinds
+    ]
 
 
 def _schemas(environment: DdlEnvironment, node: ast.Grant) -> set[int]:
@@ -423,6 +434,7 @@ def _schemas(environment: DdlEnvironment, node: ast.Grant) -> set[int]:
 
 def _relations(environment: DdlEnvironment, node: ast.Grant) -> Iterator[tuple[int, bool]]:
     """Yield (OID, whether it is a system relation) for each relation that the statement names."""
+    # In ALL TABLES IN SCHEMA, views count as tables.
     if node.all_in_schema:
         kinds = (Sequence,) if node.object_kind == "sequence" else (Table, View)
         schemas = _schemas(environment, node)
@@ -433,6 +445,8 @@ def _relations(environment: DdlEnvironment, node: ast.Grant) -> Iterator[tuple[i
             if registry.SYSTEM_SCHEMAS[each.schema] in schemas:
                 yield each.oid, True
         return
+
+    # System relations are not in the catalog, so each schema of the search path is tried in both places.
     for parts in node.objects:
         name = names.relation_name(parts)
         for schema_name in (name.schema,) if name.schema is not None else environment.context.search_path:
@@ -448,7 +462,7 @@ def _relations(environment: DdlEnvironment, node: ast.Grant) -> Iterator[tuple[i
                 yield relation.oid, False
                 break
         else:
-            names.require_relation(environment, name)
+            names.require_relation(environment, name)  # Raises the error for a missing relation.
 
 
 def _builtin(environment: DdlEnvironment, builtins: BuiltinAcls, kind: BuiltinKind, oid: int, name: str = "") -> Target:

@@ -176,6 +176,8 @@ class _TableCheck:
         self._hits: Counter[int] = Counter()
 
     def run(self) -> None:
+        """Check one table: from its rows to the indexes and constraints, from the indexes back, and then the count."""
+        # A row with a wrong type or NULL is reported once, since the other checks could not rely on its values.
         checks, row_count = list(self._row_checks()), 0
         for key, value in self._scan(0):
             row_count += 1
@@ -191,11 +193,15 @@ class _TableCheck:
                     check(key, row)
                 except SqlError as error:
                     self._report(name, f"cannot be evaluated (SQLSTATE {error.sqlstate})", self._row_text(row))
+
+        # The rows had their entries. Now look for entries without a row, and for duplicates that entries can hide.
         for index in self._indexes:
             if not index.holds_rows:
                 self._check_stale_entries(index)
                 if index.unique and not index.immediate:
                     self._check_deferrable_unique(index)
+
+        # Entries that a routine computed are compared with their lists. Without lists, only the row's existence can be.
         for index in (*self._indexes, *self._with_routines):
             if index.has_entry_lists:
                 self._check_entry_lists(index)
@@ -204,6 +210,7 @@ class _TableCheck:
                 for entry, suffix in self._scan(index.index_id):
                     if self._get(keys.prefix(self._table.storage, 0) + suffix) is None:
                         self._report_key(index, _STALE, entry)
+
         stored_count = self._view.sizes.row_count(self._table.storage).rows
         if stored_count != row_count:
             self._report("", f"the stored row count is {stored_count}, but there are {row_count} rows", "")
@@ -219,13 +226,18 @@ class _TableCheck:
         return row
 
     def _row_checks(self) -> Iterator[tuple[str, RowCheck]]:
+        """Yield (object name, check) for all that each row must satisfy, and record what cannot be checked."""
         for index in self._indexes:
             yield index.name, self._row_key_check(index) if index.holds_rows else self._index_check(index)
+
+        # Routines need a session, so entries that depend on one cannot be recomputed, only compared with their lists.
         for index in [each for each in self._with_routines if each.has_entry_lists and each.valid]:
             if index.is_ordered and not may_call_routine(self._catalog, index.predicate):
                 yield index.name, self._listed_check(index)
             else:
                 self._skip(f"{index.name} (rows without entries)")
+
+        # A constraint that is NOT VALID may have violating rows. Unique constraints are covered by their indexes.
         for constraint in self._table.constraints:
             if constraint.validated and constraint.kind == "f":
                 if self._depends_on_time_zone(constraint):
@@ -239,9 +251,12 @@ class _TableCheck:
                     yield constraint.name, self._condition_check(constraint.name, constraint.expression)
                 else:
                     self._skip(constraint.name)
+
         for column in self._table.columns:
             if not column.dropped:
                 yield from self._domain_checks(column)
+
+        # A partition's rows must be within the bounds of every level above it.
         above = [each.partition_key for each in ancestors(self._catalog, self._table)]
         if any(may_call_routine(self._catalog, part.expression) for key in above if key for part in key.parts):
             self._skip("partition bound")

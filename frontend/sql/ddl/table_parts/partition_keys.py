@@ -48,7 +48,9 @@ def partition_key(environment: DdlEnvironment, table: Table, node: ast.Partition
 
 
 def _key_part(environment: DdlEnvironment, table: Table, node: ast.PartitionElement, strategy: str) -> KeyPart:
+    """Resolve one element of PARTITION BY. `strategy` is "r", "l" or "h", for range, list or hash."""
     expression, collation, position = node.expression, node.collation, node.position
+    # An element is resolved like an index key. A plain column is checked first, because its errors differ.
     while isinstance(expression, ast.Collate):
         collation, expression = collation or expression.names, expression.operand
     if isinstance(expression, ast.ColumnReference) and len(expression.names) == 1 and not expression.star:
@@ -63,6 +65,7 @@ def _key_part(environment: DdlEnvironment, table: Table, node: ast.PartitionElem
     except SqlError as error:
         error.message = error.message.replace("index expression", "partition key expression")
         raise
+
     if part.compared_as or part.operator_class == "oid_ops":
         raise unsupported("a partition key with an operator class of another type")
     collator = collator_of(part.locale)
@@ -70,6 +73,8 @@ def _key_part(environment: DdlEnvironment, table: Table, node: ast.PartitionElem
         part = replace(part, locale=None)  # Equality is all that routing needs, and no version of ICU changes it.
     if strategy == "h" and part.locale is not None:
         raise unsupported("hash partitioning with a nondeterministic collation")
+
+    # A row is routed before its generated columns are computed, so the key cannot use them.
     used = part_columns(environment, table, part)
     if not used:
         raise SqlError("42P17", "cannot use constant expression as partition key")
@@ -77,6 +82,7 @@ def _key_part(environment: DdlEnvironment, table: Table, node: ast.PartitionElem
         if column.generated:
             detail = f'Column "{column.name}" is a generated column.'
             raise SqlError("42P17", "cannot use generated column in partition key", detail=detail, position=position)
+
     if strategy == "r" and not has_ordered_keys(part.type):
         raise unsupported(f"range partitioning by type {Types(environment.draft.catalog).name(part.type)}")
     if strategy == "h" and form_of(part.type) not in HASHES:
@@ -104,6 +110,8 @@ def new_partition(environment: DdlEnvironment, parent: Table, child: Table, node
     """Resolve FOR VALUES or DEFAULT. Raise 42P17 if another partition of `parent` accepts some of the same keys."""
     key, position = parent.partition_key, node.position
     assert key is not None
+
+    # The default partition takes the keys that no other accepts. Hash partitioning has no such keys.
     if node.kind == "default":
         if key.strategy == "h":
             raise SqlError("42P16", "a hash-partitioned table may not have a default partition")
@@ -112,6 +120,7 @@ def new_partition(environment: DdlEnvironment, parent: Table, child: Table, node
             message = f'partition "{child.name}" conflicts with existing default partition "{name}"'
             raise SqlError("42P17", message, position=position)
         return Partition(table=child.oid, is_default=True)
+
     if node.kind != {"r": "range", "l": "in", "h": "hash"}[key.strategy]:
         message = f"invalid bound specification for a {STRATEGIES[key.strategy].lower()} partition"
         raise SqlError("42P16", message, position=position)
@@ -126,6 +135,8 @@ def new_partition(environment: DdlEnvironment, parent: Table, child: Table, node
                 raise SqlError("42P16", f"{word} must specify exactly one value per partitioning column")
         low, high = (_range_bound(environment, parent, key, bound) for bound in (node.values, node.to_values))
         partition = Partition(table=child.oid, low=low, high=high)
+
+    # List and range bounds are both intervals of encoded keys, so one test finds an overlap of either kind.
     bounds = bounds_of(parent)
     for start, end in bounds.intervals(partition):
         if start >= end:
@@ -190,6 +201,7 @@ def _range_bound(
 
 
 def _hash_partition(environment: DdlEnvironment, parent: Table, child: Table, node: ast.PartitionBound) -> Partition:
+    """Resolve FOR VALUES WITH (MODULUS m, REMAINDER r)."""
     numbers: dict[str, int] = {}
     for option in node.options:
         position = option.position
@@ -207,6 +219,8 @@ def _hash_partition(environment: DdlEnvironment, parent: Table, child: Table, no
         raise SqlError("42P16", "modulus for hash partition must be an integer value greater than zero")
     if remainder >= modulus:
         raise SqlError("42P16", "remainder for hash partition must be less than modulus")
+
+    # Each modulus must divide the next larger one. The partitions are sorted by modulus, so the two neighbors suffice.
     smaller = [other for other in parent.partitions if other.modulus <= modulus]
     for other in (*smaller[-1:], *parent.partitions[len(smaller) :][:1]):
         if max(modulus, other.modulus) % min(modulus, other.modulus):
@@ -217,6 +231,8 @@ def _hash_partition(environment: DdlEnvironment, parent: Table, child: Table, no
                 "every hash partition modulus must be a factor of the next larger modulus",
                 detail=f"The new modulus {modulus} {relation} {other.modulus}, {existing}.",
             )
+
+    # One modulus thus divides the other, and two partitions overlap if their remainders agree modulo the smaller.
     for other in parent.partitions:
         if (remainder - other.remainder) % min(modulus, other.modulus) == 0:
             raise _overlap(environment, child, other.table, node.position)
