@@ -57,8 +57,8 @@ def command_name(node: ast.Statement) -> str:
             return f"ALTER {node.kind.upper()}"
         case ast.CreateRoutine() | ast.CreateTextSearch():
             return f"CREATE {node.kind.upper()}"
-        case ast.CreateTable() if node.query is not None:  # Only SELECT INTO begins with its query.
-            return "SELECT INTO" if node.position == node.query.position else "CREATE TABLE AS"
+        case ast.CreateTable() if node.query is not None:
+            return "SELECT INTO" if node.is_select_into else "CREATE TABLE AS"
         case ast.Grant() | ast.GrantRole():
             return ("GRANT" if node.grant else "REVOKE") + (" ROLE" if isinstance(node, ast.GrantRole) else "")
         case ast.IamGrant():

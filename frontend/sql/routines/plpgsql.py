@@ -653,7 +653,7 @@ class _Compiler:
             call = statements.ProcedureCall(self.layout, source)
             self.set_all(call.assigned, f"{self.name(call)}.run(session, {self.values(call.variables)})")
             return
-        if node.kind == "PERFORM" and statements.is_select_into(statement):
+        if node.kind == "PERFORM" and isinstance(statement, ast.CreateTable) and statement.is_select_into:
             self.fail("42601", "query is SELECT INTO, but it should be plain SELECT")
         needs_one = into is not None and (into.strict or isinstance(statement, _WRITES))
         if into is None:

@@ -13,7 +13,6 @@ from frontend.evaluation.context import Context
 from frontend.evaluation.large_values import check_element_count
 from frontend.settings.settings import parse_boolean
 from frontend.sql.binder.types import Types
-from frontend.sql.ddl.command_tags import command_name
 from frontend.sql.executor.array_assignment import assign_element
 from frontend.sql.functions.other_types.arrays import array_append, array_cat
 from frontend.sql.functions.text_output import output_text
@@ -217,11 +216,6 @@ def current_context() -> str:
 # ── statements with results ─────────────────────────────────────────────────────────────────────────────────────────
 
 
-def is_select_into(node: ast.Statement | None) -> bool:
-    """Check for the SELECT INTO that creates a table. In a body, that is most likely meant to assign to a variable."""
-    return isinstance(node, ast.CreateTable) and command_name(node) == "SELECT INTO"
-
-
 def require_no_rows(result: Result, is_query: bool) -> int:
     """Return the row count of a statement without INTO. Raise 42601 if it has a result."""
     if result.record is not None:
@@ -328,7 +322,8 @@ class Dynamic:
         for query in self.queries(session, text, arguments):
             if isinstance(query.node, ast.Transaction):
                 raise SqlError("0A000", "EXECUTE of transaction commands is not implemented")
-            if is_select_into(query.node) and self._rows_max != ON_DEMAND:  # A loop has its own error.
+            # A loop reports instead that the statement returns no rows.
+            if isinstance(query.node, ast.CreateTable) and query.node.is_select_into and self._rows_max != ON_DEMAND:
                 hint = "You might want to use EXECUTE ... INTO or EXECUTE CREATE TABLE ... AS instead."
                 raise SqlError("0A000", "EXECUTE of SELECT ... INTO is not implemented", hint=hint)
             result = query.run(session, values) if query.is_planned else session.atomically(query, values)

@@ -160,6 +160,11 @@ class CreateTable(Statement):
     query: Statement | None = None
     with_data: bool = True
 
+    @property
+    def is_select_into(self) -> bool:
+        """Check whether the statement was written as SELECT INTO. Only that form begins with its query."""
+        return self.query is not None and self.position == self.query.position
+
 
 class CreateIndex(Statement):
     """CREATE INDEX. `asynchronous` is set for Aurora DSQL's CREATE INDEX ASYNC."""
