@@ -1,4 +1,4 @@
-# An image with one Boreal node. compose.yaml runs three of them as a cluster.
+# An image that runs one Boreal node by default. compose.yaml uses it for a fleet of three hosts.
 #
 # This file has not been run under a container engine. Its commands were run in a clean Debian 12 tree with chroot.
 #

@@ -1,101 +1,88 @@
-# A cluster of three nodes on one machine: full nodes in two regions, and a witness in a third.
+# A fleet of three hosts on one machine, each in a zone of its own.
 #
-# This file has not been run under a container engine. It passes `docker compose config`, and its commands were run in
-# a clean Debian 12 tree, with one network namespace for each node.
+# This file has not been run under a container engine. It passes `docker compose config`, and
+# tests/deploy/test_compose.py runs its scripts and the commands below as local processes on loopback.
 #
 #     docker compose up --build --detach --wait
-#     docker compose exec n1 boreal sql "ALTER ROLE postgres PASSWORD 'choose one'"
-#     psql -h 127.0.0.1 -p 5433 -U postgres postgres       # n1; n2 has port 5434
-#     docker compose stop n1                               # n2 continues to read and write
-#     docker compose down --volumes                        # deletes the data and the certificates
+#     docker compose exec h1 boreal cluster create shop
+#     docker compose exec h1 boreal sql shop -c "CREATE TABLE notes AS SELECT 'replicated' AS note"
+#     docker compose stop h1
+#     docker compose exec h2 boreal sql shop -c "TABLE notes"
+#     docker compose down --volumes
 #
-# Members authenticate each other with certificates. Each node can read only its own key, and none can read the CA's.
-# Clients need a password and TLS. To run on separate machines, see docs/guides/install.md.
+# The last command deletes the data. `cluster create` prints a URL for containers in this network. From this machine,
+# use its user and password with 127.0.0.1, port 5432, 5433 or 5434, and sslmode=require. To run on separate machines,
+# see docs/guides/install.md.
 
 name: boreal
 
-x-image: &image
+x-host: &host
   build:
     context: .
     dockerfile: Containerfile
-
-x-node: &node
-  <<: *image
-  depends_on:
-    certificates:
-      condition: service_completed_successfully
+  init: true
+  entrypoint: [/bin/sh, -ec]
   restart: unless-stopped
-  stop_grace_period: 30s  # longer than drain_seconds
+  stop_grace_period: 30s  # longer than the time that open transactions get
+  healthcheck:
+    test: [CMD, boreal, status]  # succeeds once any one host may be stopped
+    interval: 10s
+    timeout: 10s
+    start_period: 120s
 
-x-settings: &settings
-  BOREAL_MEMBERS: n1=n1:7433,n2=n2:7433,n3=n3:7433/witness
-  BOREAL_PEER_CA_FILE: /etc/boreal/ca.pem
+# The first host passes a token to each of the others through the volume in /run/boreal. The image's two settings for a
+# single node do not apply to a fleet.
+x-first: &first
+  - |
+    unset BOREAL_AUTHENTICATION BOREAL_PG_SOCKET_DIRECTORY
+    test -e "$$BOREAL_DATA_DIRECTORY/fleet.key" || boreal fleet init
+    for zone in b c; do
+      test -e /run/boreal/$$zone.joined || until boreal fleet token >/run/boreal/$$zone 2>/dev/null; do sleep 1; done &
+    done
+    exec boreal serve
+
+x-other: &other
+  - |
+    unset BOREAL_AUTHENTICATION BOREAL_PG_SOCKET_DIRECTORY
+    token=/run/boreal/$$BOREAL_AVAILABILITY_ZONE
+    until test -e "$$BOREAL_DATA_DIRECTORY/fleet.key"; do
+      test -s $$token && boreal fleet join - <$$token || sleep 1
+    done
+    touch $$token.joined
+    exec boreal serve
 
 services:
-  # Creates the CA and the members' certificates on the first start, and exits. They are valid for 825 days.
-  certificates:
-    <<: *image
-    user: root  # new volumes belong to root
-    network_mode: none
-    entrypoint: [/bin/sh, -ec]
-    command:
-      - |
-        test -e /certificates/ca/ca.pem || boreal auth cert ca --out /certificates/ca
-        for name in n1 n2 n3; do
-          out=/certificates/$$name
-          test -e $$out/$$name.pem || boreal auth cert node $$name --host $$name --ca /certificates/ca --out $$out
-          chown -R boreal:boreal $$out
-        done
-    healthcheck:
-      disable: true
-    volumes:
-      - ca:/certificates/ca
-      - n1-certificate:/certificates/n1
-      - n2-certificate:/certificates/n2
-      - n3-certificate:/certificates/n3
-
-  n1:
-    <<: *node
+  h1:
+    <<: *host
+    command: *first
     environment:
-      <<: *settings
-      BOREAL_NODE_ID: 1
-      BOREAL_NODE_NAME: n1
-      BOREAL_REGION: north
-      BOREAL_PEER_CERTIFICATE_FILE: /etc/boreal/n1.pem
-      BOREAL_PEER_KEY_FILE: /etc/boreal/n1.key
-    ports: ["127.0.0.1:5433:5433"]
-    volumes: ["n1-data:/var/lib/boreal", "n1-certificate:/etc/boreal:ro"]
+      BOREAL_FLEET_HOST: h1
+      BOREAL_AVAILABILITY_ZONE: a
+    ports: ["127.0.0.1:5432:5432"]
+    volumes: ["h1-data:/var/lib/boreal", "tokens:/run/boreal"]
 
-  n2:
-    <<: *node
+  h2:
+    <<: *host
+    command: *other
     environment:
-      <<: *settings
-      BOREAL_NODE_ID: 2
-      BOREAL_NODE_NAME: n2
-      BOREAL_REGION: south
-      BOREAL_PEER_CERTIFICATE_FILE: /etc/boreal/n2.pem
-      BOREAL_PEER_KEY_FILE: /etc/boreal/n2.key
-    ports: ["127.0.0.1:5434:5433"]
-    volumes: ["n2-data:/var/lib/boreal", "n2-certificate:/etc/boreal:ro"]
+      BOREAL_FLEET_HOST: h2
+      BOREAL_FLEET_SEEDS: h1:7400
+      BOREAL_AVAILABILITY_ZONE: b
+    ports: ["127.0.0.1:5433:5432"]
+    volumes: ["h2-data:/var/lib/boreal", "tokens:/run/boreal"]
 
-  # The witness votes and stores the journal. It has no tables and serves no clients.
-  n3:
-    <<: *node
+  h3:
+    <<: *host
+    command: *other
     environment:
-      <<: *settings
-      BOREAL_NODE_ID: 3
-      BOREAL_NODE_NAME: n3
-      BOREAL_REGION: east
-      BOREAL_ROLES: journal
-      BOREAL_PEER_CERTIFICATE_FILE: /etc/boreal/n3.pem
-      BOREAL_PEER_KEY_FILE: /etc/boreal/n3.key
-    volumes: ["n3-data:/var/lib/boreal", "n3-certificate:/etc/boreal:ro"]
+      BOREAL_FLEET_HOST: h3
+      BOREAL_FLEET_SEEDS: h1:7400
+      BOREAL_AVAILABILITY_ZONE: c
+    ports: ["127.0.0.1:5434:5432"]
+    volumes: ["h3-data:/var/lib/boreal", "tokens:/run/boreal"]
 
 volumes:
-  ca:
-  n1-certificate:
-  n2-certificate:
-  n3-certificate:
-  n1-data:
-  n2-data:
-  n3-data:
+  h1-data:
+  h2-data:
+  h3-data:
+  tokens:

@@ -52,7 +52,7 @@ def connect(target: Target, *, values_in_text: bool) -> Connection:
     With `values_in_text`, values are interpolated on the client, as in Django. Otherwise statements are prepared.
     """
     return psycopg.connect(
-        host=target.host, port=target.port, user="postgres", dbname="postgres", autocommit=True, prepare_threshold=0,
+        target.conninfo, autocommit=True, prepare_threshold=0,
         cursor_factory=psycopg.ClientCursor if values_in_text else psycopg.Cursor,
     )  # fmt: skip
 

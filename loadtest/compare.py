@@ -119,7 +119,11 @@ def postgresql_server(kept: Path | None = None) -> Iterator[Target]:
 def run(program: str, target: Target, *arguments: str) -> str:
     """Run a PostgreSQL client program against `target` and return its output. Raise RuntimeError on failure."""
     done = subprocess.run(
-        [client(program), *target.options, *arguments, "postgres"], capture_output=True, text=True, check=False
+        [client(program), *target.options, *arguments, "postgres"],
+        capture_output=True,
+        text=True,
+        env=target.environment,
+        check=False,
     )
     if done.returncode:
         raise RuntimeError(f"{program} {' '.join(arguments)} on {target.name} failed:\n{done.stdout}\n{done.stderr}")
@@ -195,11 +199,11 @@ def check_totals(target: Target, branches_too: bool) -> None:
 
 
 @contextmanager
-def pgbench_servers(scale: int, *, replicated: bool, peer_tls: str = "off") -> Iterator[tuple[Target, Target]]:
+def pgbench_servers(scale: int, *, replicated: bool) -> Iterator[tuple[Target, Target]]:
     """Start the servers, run `pgbench -i` and yield (PostgreSQL, Boreal), with three of each if `replicated`."""
     with (
         three_nodes.postgresql(POSTGRESQL_SETTINGS) if replicated else postgresql_server() as postgresql,
-        three_nodes.boreal({"peer_tls": peer_tls}) if replicated else boreal_server() as boreal,
+        three_nodes.boreal() if replicated else boreal_server() as boreal,
     ):
         for target in (postgresql, boreal):
             began = time.perf_counter()
@@ -212,7 +216,7 @@ def pgbench_servers(scale: int, *, replicated: bool, peer_tls: str = "off") -> I
 def compare(arguments: argparse.Namespace) -> list[Cell]:
     """Measure the requested workloads on both servers, printing each result as it completes."""
     cells = []
-    with pgbench_servers(arguments.scale, replicated=arguments.replicated, peer_tls=arguments.peer_tls) as servers:
+    with pgbench_servers(arguments.scale, replicated=arguments.replicated) as servers:
         print(
             f"{'script':14} {'protocol':9} {'clients':>7} {'PostgreSQL':>11} {'Boreal':>9} {'ratio':>6} "
             f"{'retried':>8} {'failed':>7}"
@@ -315,12 +319,6 @@ def main() -> None:
         "--against",
         metavar="COMMIT",
         help="compare with this commit instead of PostgreSQL; the fixed baseline is 679c49a5",
-    )
-    parser.add_argument(
-        "--peer-tls",
-        choices=["off", "mutual"],
-        default="off",
-        help="TLS between Boreal's three nodes; PostgreSQL replicates without TLS",
     )
     parser.add_argument("--clients", type=int, nargs="+", default=list(CLIENTS))
     parser.add_argument(

@@ -1,13 +1,12 @@
-"""The servers for `compare --replicated`: PostgreSQL with two synchronous standbys, and a three-node Boreal cluster.
+"""The servers for `compare --replicated`: PostgreSQL with two synchronous standbys, and a cluster of a Boreal fleet.
 
 Both run on this machine over loopback, and both make commits durable on two of three nodes. PostgreSQL's primary waits
 until either standby has flushed (`synchronous_standby_names = 'ANY 1 (a, b)'`, `synchronous_commit = on`), and Boreal's
 leader waits for either follower.
 
-The standbys are real hot standbys, created with `pg_basebackup` and fed by streaming replication. Boreal is `boreal
-sandbox start`: two full nodes, each with its own copy of the data, and a witness. Clients connect to the leader.
-Neither system encrypts traffic between nodes, because this PostgreSQL build cannot. Use `--peer-tls mutual` to measure
-Boreal with its default encryption.
+The standbys are real hot standbys, created with `pg_basebackup` and fed by streaming replication. Boreal is a fleet of
+three hosts, whose cluster has two full members and a witness. Clients connect to the leader's host. The members
+encrypt their traffic, which this PostgreSQL build cannot do. Boreal's CPU time includes that of the hosts.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import replace
 
 from loadtest.postgresql import PostgresServer
-from loadtest.regions.cluster import Regions
+from loadtest.regions.cluster import three_regions
 from loadtest.target import Target, free_port
 
 STANDBYS = ("a", "b")
@@ -68,7 +67,7 @@ def make_synchronous(primary: PostgresServer, names: Sequence[str]) -> None:
 
 
 @contextmanager
-def boreal(settings: dict[str, str]) -> Iterator[Target]:
-    """Run a three-node cluster without WAN delays and yield its leader, with the process ID of the whole cluster."""
-    with Regions(settings, wan="") as cluster:
-        yield replace(cluster.nodes["n1"].target, process=cluster.process_id)
+def boreal() -> Iterator[Target]:
+    """Run a fleet without WAN delays and yield its cluster's leader, with the process ID of the whole fleet."""
+    with three_regions(wan="") as cluster:
+        yield replace(cluster.leader.target, process=cluster.process_id)

@@ -32,7 +32,7 @@ from loadtest.compare import POSTGRESQL_SETTINGS, run
 from loadtest.cpu_time import cpu_time_seconds
 from loadtest.node_process import NodeProcess
 from loadtest.postgresql import PostgresServer
-from loadtest.scale.quotas import limited_memory
+from loadtest.quotas import limited_memory
 from loadtest.single_node import directory_bytes
 from loadtest.target import Target, free_port
 

@@ -16,7 +16,7 @@ from typing import BinaryIO
 
 @dataclass(frozen=True)
 class Target:
-    """A server under test: its name, address, process ID and startup time (0 if unknown), and its standbys."""
+    """A server under test: its name, address, process ID and startup time (0 if unknown), standbys and login."""
 
     name: str
     host: str
@@ -24,11 +24,29 @@ class Target:
     process: int = 0
     ready_seconds: float = 0.0
     standby_processes: tuple[int, ...] = ()
+    user: str = "postgres"
+    password: str = ""
 
     @property
     def options(self) -> list[str]:
         """Return the connection options for pgbench and psql."""
-        return ["-h", self.host, "-p", str(self.port), "-U", "postgres"]
+        return ["-h", self.host, "-p", str(self.port), "-U", self.user]
+
+    @property
+    def environment(self) -> dict[str, str]:
+        """Return the environment for those programs, which has the password."""
+        return {**os.environ, **self._variables}
+
+    @property
+    def conninfo(self) -> str:
+        """Return the connection string of the database `postgres`."""
+        address = f"host={self.host} port={self.port} user={self.user} dbname=postgres"
+        return f"{address} password={self.password} sslmode=disable" if self.password else address
+
+    @property
+    def _variables(self) -> dict[str, str]:
+        # A fleet offers TLS, which its URLs disable on loopback, and which the PostgreSQL under comparison lacks.
+        return {"PGPASSWORD": self.password, "PGSSLMODE": "disable"} if self.password else {}
 
 
 _given: set[int] = set()
@@ -39,7 +57,7 @@ def free_port() -> int:
     """Reserve and return a loopback TCP port that is currently unused.
 
     The port is outside the kernel's ephemeral range, so that no client takes it before the server binds it, and outside
-    the range that `boreal sandbox` uses. No other caller of this function gets it while this process is alive.
+    the range that `boreal serve --regions` uses. No other caller of this function gets it while this process is alive.
     """
     while True:
         port = random.randrange(10_000, 27_000)

@@ -74,11 +74,12 @@ jobs:
     steps:
       - uses: actions/checkout@v5
       - run: docker compose up --build --detach --wait
-      - name: Write on one node, and read on another
+      - name: Write on one host, and read on another
         run: |
-          docker compose exec -T n1 boreal --version | grep "${GITHUB_SHA:0:8}"
-          docker compose exec -T n1 boreal sql -c "CREATE TABLE t AS SELECT 'replicated' AS note"
-          docker compose exec -T n2 boreal sql -c "TABLE t" | grep replicated
+          docker compose exec -T h1 boreal --version | grep "${GITHUB_SHA:0:8}"
+          docker compose exec -T h1 boreal cluster create shop
+          docker compose exec -T h1 boreal sql shop -c "CREATE TABLE t AS SELECT 'replicated' AS note"
+          docker compose exec -T h2 boreal sql shop -c "TABLE t" | grep replicated
       - if: failure()
         run: docker compose logs
 

@@ -1,7 +1,7 @@
 """Noisy-neighbor benchmark: latency of point reads and single-row UPDATEs while a hostile or heavy statement runs.
 
     python -m loadtest.noisy_neighbor                     all statements, on one node (10 to 20 minutes)
-    python -m loadtest.noisy_neighbor --nodes 3           on the leader of a three-node cluster
+    python -m loadtest.noisy_neighbor --nodes 3           on the leader of a fleet's cluster
     python -m loadtest.noisy_neighbor --quick             smaller tables and shorter time limits (3 minutes)
     python -m loadtest.noisy_neighbor --only regex        statements whose names contain this text; repeatable
     python -m loadtest.noisy_neighbor --nodes postgresql  on PostgreSQL, which also validates the expected results

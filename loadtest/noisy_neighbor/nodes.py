@@ -19,11 +19,11 @@ from typing import Protocol
 
 from loadtest.node_process import NodeProcess
 from loadtest.postgresql import PostgresServer
-from loadtest.regions.cluster import Regions
+from loadtest.regions.cluster import FleetCluster, three_regions
+from loadtest.service import wait_until
 from loadtest.single_node import memory_bytes
 from loadtest.target import Target, free_port
 
-READY_SECONDS_MAX = 120.0
 _SAMPLE_SECONDS = 0.05
 _PRIVATE = re.compile(r"^Private_(?:Clean|Dirty): +(\d+) kB$", re.MULTILINE)
 
@@ -63,42 +63,28 @@ class SingleNode:
 
 
 class Leader:
-    """The leader of a local `boreal sandbox start` cluster: two full nodes and a witness, without WAN delays."""
+    """The leader of a fleet's cluster, which has two full members and a witness, without WAN delays.
 
-    name = "n1"
+    After `restart`, the other member may lead instead.
+    """
 
-    def __init__(self, cluster: Regions) -> None:
+    def __init__(self, cluster: FleetCluster) -> None:
         self._cluster = cluster
-        self.target = cluster.nodes[self.name].target
+        self._member = cluster.leader
+        self.target = cluster.leader.target
 
     @property
     def process(self) -> int:
-        """Return the PID of the node's main process, as opposed to one of its forked workers."""
-        wanted = str(self._cluster.directory / self.name / "boreal.toml").encode()
-        found = {}
-        for entry in Path("/proc").iterdir():
-            try:
-                if entry.name.isdigit() and wanted in (entry / "cmdline").read_bytes().split(b"\0"):
-                    found[int(entry.name)] = int((entry / "stat").read_text().rpartition(")")[2].split()[1])
-            except OSError:  # the process has exited
-                continue
-        for process, parent in found.items():
-            if parent not in found:
-                return process
-        raise RuntimeError(f"{self.name} does not run")
+        return self._member.process
 
     @property
     def term(self) -> int:
-        return int(self._cluster.status(self.name).get("cluster", {}).get("term", 0))
+        return int(self._member.status().get("cluster", {}).get("term", 0))
 
     def restart(self) -> None:
-        self._cluster.verb("kill", self.name)
-        self._cluster.verb("revive", self.name)
-        deadline = time.monotonic() + READY_SECONDS_MAX
-        while not self._cluster.status(self.name).get("leader"):
-            if time.monotonic() > deadline:
-                raise RuntimeError(f"{self.name} does not lead again")
-            time.sleep(0.1)
+        self._cluster.run("sandbox", "kill", self._member.zone)
+        self._cluster.run("sandbox", "revive", self._member.zone)
+        wait_until(lambda: self._member.status()["ready"])
 
 
 class Reference:
@@ -125,7 +111,7 @@ def node(kind: str) -> Iterator[Node]:
     `kind` is "1" for a single node, "3" for the leader of three nodes, or "postgresql".
     """
     if kind == "3":
-        with Regions(wan="") as cluster:
+        with three_regions(wan="") as cluster:
             yield Leader(cluster)
     elif kind == "postgresql":
         port = free_port()

@@ -125,10 +125,7 @@ class _Machine(threading.Thread):
 def connect(target: Target) -> psycopg.Connection[tuple[object, ...]]:
     """Open an unencrypted autocommit connection that prepares every statement."""
     return psycopg.connect(
-        host=target.host,
-        port=target.port,
-        user="postgres",
-        dbname="postgres",
+        target.conninfo,
         sslmode="disable",
         connect_timeout=_CONNECT_SECONDS_MAX,
         autocommit=True,

@@ -1,4 +1,4 @@
-"""Multi-region benchmarks on one machine: two full regions and a witness, with simulated WAN round trips.
+"""Benchmarks of a fleet on one machine, with simulated WAN round trips.
 
     python -m loadtest.regions join        a member with an empty disk joins under load and becomes a voter (minutes)
     python -m loadtest.regions hot         both regions write the same hundred rows (30 s)
@@ -32,10 +32,7 @@ def main() -> None:
         default=19,
         help="niceness of the new member; 19 approximates a separate host",
     )
-    command.add_argument("--directory", type=Path, help="keep the cluster there, or use the one that is there")
-    command.set_defaults(
-        run=lambda given: join.run(given.events, given.rate, given.before, given.nice, given.directory)
-    )
+    command.set_defaults(run=lambda given: join.run(given.events, given.rate, given.before, given.nice))
     command = commands.add_parser("hot", help="both regions write the same rows")
     command.add_argument("--sessions", type=int, default=8, help="in each region")
     command.add_argument("--seconds", type=float, default=20.0)

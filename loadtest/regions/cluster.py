@@ -1,199 +1,147 @@
-"""A local cluster of real processes, operated with `boreal sandbox start` and the related commands.
+"""A cluster of a fleet on this machine, made with `boreal serve --regions` and `boreal cluster create`.
 
-It is controlled only through the command line, SQL and HTTP, so benchmarks measure exactly what is shipped.
+It is controlled only through the command line and SQL, so benchmarks measure exactly what is shipped.
 """
 
 from __future__ import annotations
 
 import json
-import shutil
 import subprocess
 import sys
 import tempfile
-import time
-import urllib.error
-import urllib.request
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from types import TracebackType
 from typing import Any
 
 import psycopg
+from psycopg.conninfo import conninfo_to_dict
 
+from loadtest.fleet import REGIONS
+from loadtest.service import Service, wait_until
 from loadtest.target import Target, foreign_environment
 
-HOST = "127.0.0.1"
 WAN = "12ms,62ms,60ms"
-"""Round-trip times for n1-n2 (the full regions), n1-n3 and n2-n3, where n3 is the witness."""
-READY_SECONDS_MAX = 60.0
-STOP_SECONDS_MAX = 60.0
+"""Round-trip times between the two regions with full members, and from each of them to that of the witness."""
+NAME = "bench"
 _PROGRAM = [sys.executable, "-m", "deploy.cli"]
-_READY = "Ctrl-C stops all"
 
 Connection = psycopg.Connection[tuple[Any, ...]]
 
 
 @dataclass(frozen=True)
-class NodeAddress:
-    """A node's name and ports."""
+class Member:
+    """A full member: its host's name and zone, its data directory, and the login at that host."""
 
-    name: str
-    pg_port: int
-    http_port: int
-    witness: bool
+    host: str
+    zone: str
+    data: Path
+    target: Target
 
     @property
-    def target(self) -> Target:
-        """Return the node's address for pgbench and psql."""
-        return Target(f"Boreal {self.name}", HOST, self.pg_port)
+    def process(self) -> int:
+        """Return the ID of the member's main process."""
+        return int((self.data / "lock").read_text())
+
+    def status(self) -> dict[str, Any]:
+        """Return the member's own status, or {"ready": False, …} if it does not respond."""
+        return _status("--data", str(self.data))
+
+    def connect(self) -> Connection:
+        """Open an autocommit connection."""
+        return psycopg.connect(self.target.conninfo, autocommit=True, prepare_threshold=0)
 
 
-class Regions:
-    """A cluster that runs for the duration of a `with` block: full regions n1 (the leader) and n2, and witness n3.
+class FleetCluster:
+    """The only cluster of a running fleet.
 
-    Args:
-        settings: Settings for every node.
-        wan: Round-trip times between the pairs of nodes, or "" for no added delay.
-        directory: The cluster's directory, or None for a temporary one. An existing cluster in it is restarted.
+    Attributes:
+        leader, other: The member that led when the cluster was new, and another full one.
     """
 
-    def __init__(
-        self, settings: Mapping[str, str] | None = None, *, wan: str = WAN, directory: Path | None = None
-    ) -> None:
-        self._settings = {"leader_preferred": "n1", **(settings or {})}
-        self._wan = wan
-        self._temporary = directory is None
-        self.directory = directory or Path(tempfile.mkdtemp(prefix="boreal-regions-"))
-        self._process: subprocess.Popen[str] | None = None
-
-    def __enter__(self) -> Regions:
-        exists = (self.directory / "cluster.json").exists()
-        options = [] if exists else [f"--set={key}={value}" for key, value in self._settings.items()]
-        if not exists:
-            options += ["--base-port", "0"]
-        if self._wan:
-            options += ["--wan", self._wan]
-        self._process = subprocess.Popen(
-            [*_PROGRAM, "sandbox", "start", "--data", str(self.directory), *options],
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            text=True,
-            env=foreign_environment(),
-        )
-        try:
-            self._wait_until_ready()
-        except BaseException:
-            self._end()
-            raise
-        return self
-
-    def _wait_until_ready(self) -> None:
-        assert self._process is not None
-        assert self._process.stdout is not None
-        shown = []
-        for line in self._process.stdout:
-            shown.append(line)
-            if _READY in line:
-                break
-        else:
-            raise RuntimeError(f"the cluster did not start:\n{''.join(shown)}")
-        deadline = time.monotonic() + READY_SECONDS_MAX
-        while not self.status("n1").get("leader"):
-            if time.monotonic() > deadline:
-                raise RuntimeError("n1 does not lead")
-            time.sleep(0.05)
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        self._end()
-
-    def _end(self) -> None:
-        if self._process is not None:
-            self._process.terminate()
-            try:
-                self._process.communicate(timeout=STOP_SECONDS_MAX)
-            except subprocess.TimeoutExpired:
-                self._process.kill()
-                raise
-        if self._temporary:
-            shutil.rmtree(self.directory, ignore_errors=True)
+    def __init__(self, fleet: Service, options: Sequence[str]) -> None:
+        self._fleet = fleet
+        self.run("cluster", "create", NAME, *options)
+        wait_until(lambda: _status(NAME, "--data", str(fleet.data)).get("problems") == [])
+        members = self._full_members()
+        # A witness may win the first election, and then hands over.
+        wait_until(lambda: any(each.status().get("leader") for each in members))
+        self.leader, self.other, *_ = sorted(members, key=lambda each: not each.status().get("leader"))
 
     @property
     def process_id(self) -> int:
-        """Return the process ID of `boreal sandbox start`, which is the parent of the nodes that it started."""
-        assert self._process is not None
-        return self._process.pid
+        """Return the process ID of `boreal serve`, from which all hosts and nodes descend."""
+        return self._fleet.process.pid
 
-    @property
-    def nodes(self) -> dict[str, NodeAddress]:
-        """Return the cluster's current nodes by name."""
-        state = json.loads((self.directory / "cluster.json").read_text())
-        return {
-            node["name"]: NodeAddress(node["name"], node["pg_port"], node["http_port"], node["witness"])
-            for node in state["nodes"]
-        }
+    def run(self, *arguments: str) -> str:
+        """Run a `boreal` command on the fleet's directory and return its output. Raise RuntimeError if it fails."""
+        command = [*_PROGRAM, *arguments, "--data", str(self._fleet.data)]
+        done = subprocess.run(command, capture_output=True, text=True, env=foreign_environment(), check=False)
+        if done.returncode:
+            raise RuntimeError(f"boreal {' '.join(arguments)} failed:\n{done.stdout}{done.stderr}")
+        return done.stdout
 
-    def verb(self, *arguments: str, nice: int = 0) -> str:
-        """Run a `boreal sandbox` subcommand and return its output. Raise RuntimeError if it fails.
+    def status(self) -> dict[str, Any]:
+        """Return the fleet's hosts and the cluster's placement, as `boreal status NAME --json` prints them."""
+        return _status(NAME, "--data", str(self._fleet.data))
 
-        Args:
-            nice: Niceness of the command and of every node that it starts.
-        """
-        return self._boreal("sandbox", *arguments, "--data", str(self.directory), nice=nice)
+    def host_directory(self, zone: str) -> Path:
+        """Return the directory of the host in a zone. The first host has that of the fleet."""
+        directory = self._fleet.data / "hosts" / zone
+        return directory if directory.exists() else self._fleet.data
 
-    def member(self, node: str, *arguments: str) -> str:
-        """Run a `boreal node member` subcommand on a node's data directory and return its output."""
-        return self._boreal("node", "member", *arguments, "--data", str(self.directory / node / "data"))
-
-    def _boreal(self, *arguments: str, nice: int = 0) -> str:
-        command = [*_PROGRAM, *arguments]
-        if nice:
-            command = ["nice", "-n", str(nice), *command]
-        process = subprocess.Popen(
-            command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, env=foreign_environment()
-        )
-        while nice and process.poll() is None:
-            _renice_sessions_of_children(process.pid, nice)
-            time.sleep(0.02)
-        output, _ = process.communicate()
-        if process.returncode:
-            raise RuntimeError(f"boreal {' '.join(arguments)} failed:\n{output}")
-        return output
-
-    def status(self, name: str) -> dict[str, Any]:
-        """Return a node's /status response, or {} if it does not respond."""
-        try:
-            with urllib.request.urlopen(f"http://{HOST}:{self.nodes[name].http_port}/status", timeout=30) as answer:
-                found: dict[str, Any] = json.loads(answer.read())
-                return found
-        except (OSError, urllib.error.URLError):
-            return {}
-
-    def connect(self, name: str) -> Connection:
-        """Open an autocommit connection to a node."""
-        return psycopg.connect(
-            host=HOST,
-            port=self.nodes[name].pg_port,
-            user="postgres",
-            dbname="postgres",
-            autocommit=True,
-            prepare_threshold=0,
-        )
+    def _full_members(self) -> list[Member]:
+        status, members = self.status(), []
+        hosts = {each["host"]["name"]: each["host"] for each in status["hosts"]}
+        for node in status["placements"][0]["nodes"]:
+            if node["slot"]["role"] != "full":
+                continue
+            host = hosts[node["host"]]
+            url = self.run("cluster", "url", NAME, "--region", host["region"], "--single-host")
+            login = conninfo_to_dict(url.strip())
+            # Any other host of the region would forward the connection.
+            user, password = str(login["user"]), str(login["password"])
+            target = Target("Boreal", host["client_host"], host["pg_port"], user=user, password=password)
+            data = self.host_directory(host["zone"]) / "clusters" / node["slot"]["cluster"] / "data"
+            members.append(Member(host["name"], host["zone"], data, target))
+        return members
 
 
-def _renice_sessions_of_children(process: int, nice: int) -> None:
-    """Set the autogroup niceness of each child of `process` that leads its own process session.
+def _status(*arguments: str) -> dict[str, Any]:
+    """Run `boreal status --json`, which prints an object even if it fails."""
+    command = [*_PROGRAM, "status", "--json", *arguments]
+    done = subprocess.run(command, capture_output=True, env=foreign_environment(), check=False)
+    found: dict[str, Any] = json.loads(done.stdout)
+    return found
 
-    Each node runs in its own session. With the kernel's autogroup scheduling, a process's niceness has no effect
-    relative to other sessions, so the session's niceness must be set as well.
+
+@contextmanager
+def _running(flags: Sequence[str], options: Sequence[str], settings: Mapping[str, object]) -> Iterator[FleetCluster]:
+    with tempfile.TemporaryDirectory(prefix="boreal-regions-") as directory:
+        file = Path(directory, "fleet.toml")
+        file.write_text("".join(f"cluster_settings.{key} = {json.dumps(value)}\n" for key, value in settings.items()))
+        fleet = Service(Path(directory), idle_seconds=86_400)  # a pause between measurements must not stop the members
+        fleet.flags = ("--config", str(file), *flags)
+        with fleet:
+            yield FleetCluster(fleet, options)
+
+
+@contextmanager
+def three_regions(settings: Mapping[str, object] | None = None, *, wan: str = WAN) -> Iterator[FleetCluster]:
+    """Run a fleet with one host in each of three regions, and yield a cluster with two full members and a witness.
+
+    Args:
+        settings: The fleet's `cluster_settings`.
+        wan: Round-trip times between the pairs of regions, or "" for no added delay.
     """
-    try:
-        for child in Path(f"/proc/{process}/task/{process}/children").read_text().split():
-            file = Path(f"/proc/{child}/autogroup")
-            is_own_session = Path(f"/proc/{child}/stat").read_text().rpartition(")")[2].split()[3] == child
-            if is_own_session and not file.read_text().endswith(f" nice {nice}\n"):
-                file.write_text(str(nice))
-    except (FileNotFoundError, ProcessLookupError):
-        return  # the process has exited, or the kernel has no autogroups
+    flags = ["--regions", ",".join(REGIONS), "--zones", "1", *(["--wan", wan] if wan else [])]
+    with _running(flags, ["--regions", ",".join(REGIONS[:2]), "--witness", REGIONS[2]], settings or {}) as cluster:
+        yield cluster
+
+
+@contextmanager
+def one_region_with_a_spare_host() -> Iterator[FleetCluster]:
+    """Run a fleet of four hosts in one region, and yield a cluster with three members."""
+    with _running(["--regions", REGIONS[0], "--zones", "4"], [], {}) as cluster:
+        yield cluster

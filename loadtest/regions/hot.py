@@ -15,7 +15,7 @@ from dataclasses import asdict, dataclass, field
 
 import psycopg
 
-from loadtest.regions.cluster import WAN, Regions
+from loadtest.regions.cluster import WAN, Member, three_regions
 from loadtest.regions.measure import Times, print_table
 
 ROWS_HOT = 100
@@ -50,10 +50,10 @@ def transfer(connection: psycopg.Connection[tuple[object, ...]], source: int, si
         connection.execute("UPDATE hot SET n = n + 1, changes = changes + 1 WHERE id = %s", (sink,))
 
 
-def session(cluster: Regions, node: str, seed: int, until: float, outcomes: Outcomes, lock: threading.Lock) -> None:
+def session(member: Member, seed: int, until: float, outcomes: Outcomes, lock: threading.Lock) -> None:
     """Run one client's transfers until `time.monotonic()` reaches `until`, recording them in `outcomes`."""
     chance = random.Random(seed)
-    with cluster.connect(node) as connection:
+    with member.connect() as connection:
         while time.monotonic() < until:
             source, sink = chance.sample(range(1, ROWS_HOT + 1), 2)
             state = None
@@ -81,15 +81,16 @@ def run(sessions: int, seconds: float) -> dict[str, object]:
     Raises:
         RuntimeError: A transaction had an unexpected outcome, or the totals are wrong.
     """
-    with Regions() as cluster:
-        with cluster.connect("n1") as connection:
+    with three_regions() as cluster:
+        members = {"leader's": cluster.leader, "other": cluster.other}
+        with cluster.leader.connect() as connection:
             connection.execute("CREATE TABLE hot (id int PRIMARY KEY, n bigint NOT NULL, changes bigint NOT NULL)")
             connection.execute(f"INSERT INTO hot SELECT i, {START}, 0 FROM generate_series(1, {ROWS_HOT}) AS i(i)")
-        regions = {node: Outcomes(node) for node in ("n1", "n2")}
+        regions = {node: Outcomes(node) for node in members}
         lock = threading.Lock()
         until = time.monotonic() + seconds
         threads = [
-            threading.Thread(target=session, args=(cluster, node, 2 * number + place, until, regions[node], lock))
+            threading.Thread(target=session, args=(members[node], 2 * number + place, until, regions[node], lock))
             for number in range(sessions)
             for place, node in enumerate(regions)
         ]
@@ -99,7 +100,7 @@ def run(sessions: int, seconds: float) -> dict[str, object]:
             thread.join()
         totals = {}
         for node in regions:
-            with cluster.connect(node) as connection:
+            with members[node].connect() as connection:
                 totals[node] = connection.execute("SELECT sum(n)::bigint, sum(changes)::bigint FROM hot").fetchone()
     print(f"{ROWS_HOT} hot rows, {sessions} sessions a region, {seconds:g} s, round trips {WAN}")
     times = {node: Times.of(each.seconds or [0.0]) for node, each in regions.items()}
@@ -107,7 +108,7 @@ def run(sessions: int, seconds: float) -> dict[str, object]:
         ("region", "committed", "a second", "p50 ms", "p99 ms", "40001", "abort rate", "deadlocks", "other outcomes"),
         [
             (
-                "leader's" if node == "n1" else "other",
+                node,
                 *(each.committed, each.committed / seconds, times[node].p50_ms, times[node].p99_ms),
                 *(each.refused, f"{100 * each.abort_rate:.1f}%", each.deadlocks, len(each.others)),
             )
@@ -117,10 +118,7 @@ def run(sessions: int, seconds: float) -> dict[str, object]:
     expected = (ROWS_HOT * START, 2 * sum(each.committed for each in regions.values()))
     rates = sorted(each.abort_rate for each in regions.values())
     factor = round(rates[1] / rates[0], 2) if rates[0] else float("inf")
-    print(
-        f"totals {totals['n1']} at n1, {totals['n2']} at n2, expected {expected}; abort rates within a factor of "
-        f"{factor}"
-    )
+    print(f"totals by region {totals}, expected {expected}; abort rates within a factor of {factor}")
     if any(each.others for each in regions.values()):
         raise RuntimeError(
             f"outcomes other than commit, 40001 and 40P01: {[each.others[:10] for each in regions.values()]}"

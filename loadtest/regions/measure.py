@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from loadtest.postgresql import client
-from loadtest.regions.cluster import Regions
+from loadtest.regions.cluster import FleetCluster
 from loadtest.target import Target
 
 ROWS_OF_LOAD = 1000
@@ -44,9 +44,9 @@ class Times:
         )
 
 
-def make_tables(cluster: Regions) -> None:
+def make_tables(cluster: FleetCluster) -> None:
     """Create the `counters` and `load` tables."""
-    with cluster.connect("n1") as connection:
+    with cluster.leader.connect() as connection:
         for statement in TABLES:
             connection.execute(statement)
 
@@ -69,6 +69,7 @@ def steady_load(target: Target, rate: int, clients: int) -> Iterator[None]:
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             text=True,
+            env=target.environment,
         )
         try:
             yield

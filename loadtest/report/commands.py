@@ -53,21 +53,21 @@ COMMANDS = {
     ),
     "throughput": Command(
         "More gateways and storage nodes",
-        "loadtest.scale throughput",
+        "tests.scale throughput",
         "`pgbench` runs select-only and simple-update on 1, 2 and 4 gateways, with as many storage nodes and three "
-        "members. Each process has the same CPU quota, which stands for a host.",
+        "members. Each process has the same CPU quota, which stands for a host. This and the other `tests.scale` "
+        "benchmarks start a fixed set of nodes, without a fleet.",
     ),
     "processes": Command(
         "More processes",
-        "loadtest.scale processes --idle-main --processes 2 5 --scripts select-only simple-update tpcb-like "
-        "--seconds 30",
+        "loadtest.processes --idle-main --processes 2 5 --scripts select-only simple-update tpcb-like --seconds 30",
         "`pgbench` runs on one node with one and four secondary processes. The main process serves no clients. Each "
         "process has the same CPU quota, which stands for a core, so the ratios are projections for a machine with "
         "more cores. This method [can overstate their gain](../guides/scale-out.md#more-cores-for-one-node).",
     ),
     "skew": Command(
         "A skewed load",
-        "loadtest.scale skew",
+        "tests.scale skew",
         "90% of the reads go to 1% of the keys. The busiest of the six storage nodes limits the cluster.",
     ),
     "leader": Command(
@@ -79,13 +79,13 @@ COMMANDS = {
     ),
     "inserts": Command(
         "Single-row INSERTs through a gateway",
-        "loadtest.scale inserts",
+        "tests.scale inserts",
         "One client inserts rows with a foreign key and unordered unique values at a full node, at the gateway that "
         "is its region's lock manager, and at another gateway.",
     ),
     "pushdown": Command(
         "Scans and joins through a gateway",
-        "loadtest.scale pushdown",
+        "tests.scale pushdown",
         "The storage node filters and groups rows, and the gateway combines the look-ups of a join.",
     ),
 }

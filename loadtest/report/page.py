@@ -50,7 +50,7 @@ SECTIONS = {
         "The `pgbench` workloads that write run against the leader of two full Boreal nodes and a witness, and against "
         "a PostgreSQL primary with two standbys (`synchronous_standby_names = 'ANY 1 (a, b)'`). Both acknowledge a "
         "commit when two of the three nodes have it on disk. All nodes share the machine and its disk, without network "
-        "delay. Boreal's default TLS between nodes is turned off, because this PostgreSQL build has no TLS.",
+        "delay.",
     ),
     "tpcc": Section(
         "Order entry (TPC-C)",
@@ -101,6 +101,17 @@ SECTIONS = {
         "memory counted once. It excludes the operating system's file cache.",
     ),
 }
+
+_FIRST_RUN_ON_A_FLEET = "2027-01-04"
+_ON_A_FLEET = (
+    "Boreal's nodes are a cluster of a fleet with three hosts. They use TLS between them, which this PostgreSQL build "
+    "lacks."
+)
+_WITHOUT_A_FLEET = (
+    "**These figures were measured without a fleet,** on three `boreal start` processes with a single node's defaults "
+    "and no TLS between them. The benchmark now runs a fleet's cluster, whose members use TLS and smaller caches, and "
+    "do not poll for a client's next message."
+)
 
 
 def render(results: Results) -> str:
@@ -205,6 +216,9 @@ def _workload(name: str, measurements: list[Measurement], results: Results) -> I
     section = SECTIONS[name]
     yield f"## {section.title}"
     yield _paragraph(section.description.format(results.sizes))
+    if name == "pgbench-three-nodes":
+        is_old = results.separate.get(name, results.environment).date < _FIRST_RUN_ON_A_FLEET
+        yield _paragraph(_WITHOUT_A_FLEET if is_old else _ON_A_FLEET)
     yield from _origin(name, results)
     yield f"![{section.title}: bar chart of the ratios in the table below](benchmarks/{name}.svg)"
     has_cpu = all(each.cpu_ratios for each in measurements)

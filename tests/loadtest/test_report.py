@@ -73,7 +73,7 @@ def test_a_section_that_was_measured_separately_names_its_commit() -> None:
     text = " ".join(render(replace(saved, outputs={"skew": "even\n"}, separate=separate)).split())
     assert text.count("Measured separately") == 2
     assert "--only bulk`, at commit `bulk`" in text
-    assert text.endswith("$ python -m loadtest.scale skew even ```")
+    assert text.endswith("$ python -m tests.scale skew even ```")
 
 
 @pytest.mark.parametrize(("value", "text"), [(0.012345, "0.0123"), (9.996, "10.0"), (123.4, "123"), (37205, "37,200")])

@@ -1,13 +1,13 @@
-"""Goal: `python -m loadtest.switches` measures every optimization switch.
+"""Goal: `python -m tests.switches` measures every optimization switch.
 
 Method: compare its tables with the list of switches. No workload is run.
 """
 
 from __future__ import annotations
 
-from loadtest.switches.__main__ import groups
-from loadtest.switches.workloads import SHARED_NODES, WORKLOADS
 from storage.optimizations import NAMES
+from tests.switches.__main__ import groups
+from tests.switches.workloads import SHARED_NODES, WORKLOADS
 
 
 def test_every_switch_has_a_workload() -> None:

@@ -1,9 +1,9 @@
 """Measures what each optimization gains, by running a workload on a node with its switch off and on one with it on.
 
-    python -m loadtest.switches                       measure all switches
-    python -m loadtest.switches row_cache row_hints   measure these switches
-    python -m loadtest.switches --standard row_hints  run the standard benchmarks with all named switches off together
-    python -m loadtest.switches --directory DIR       keep the loaded data in DIR and reuse it in the next run
+    python -m tests.switches                       measure all switches
+    python -m tests.switches row_cache row_hints   measure these switches
+    python -m tests.switches --standard row_hints  run the standard benchmarks with all named switches off together
+    python -m tests.switches --directory DIR       keep the loaded data in DIR and reuse it in the next run
 
 The results replace their rows in docs/reference/optimization-gains.md; those of `--standard` are only printed. The
 nodes run a commit (HEAD, unless `--commit` names another), not the working tree, on copies of one data directory.
@@ -12,7 +12,6 @@ nodes run a commit (HEAD, unless `--commit` names another), not the working tree
 from __future__ import annotations
 
 import argparse
-import json
 import statistics
 import subprocess
 import tempfile
@@ -31,13 +30,13 @@ from loadtest.builds import ROOT, checkout, start_command, wait_until_idle
 from loadtest.compare import boreal_server
 from loadtest.cpu_time import cpu_time_seconds
 from loadtest.datasets import connect, loaded_servers
-from loadtest.regions.cluster import Regions
+from loadtest.regions.cluster import three_regions
 from loadtest.regions.measure import make_tables, steady_load
-from loadtest.scale.bulk import SHAPES
-from loadtest.scale.cluster import HOST, cluster
 from loadtest.single_node import memory_bytes
-from loadtest.switches.workloads import ACCESS_RULES, DATA_SET, SHARED_NODES, STANDARD, WORKLOADS, Workload, load
 from loadtest.target import Target
+from tests.scale.bulk import SHAPES
+from tests.scale.cluster import HOST, START, cluster
+from tests.switches.workloads import ACCESS_RULES, DATA_SET, SHARED_NODES, STANDARD, WORKLOADS, Workload, load
 
 PAGE = ROOT / "docs" / "reference" / "optimization-gains.md"
 ROUND_SECONDS = 0.05
@@ -50,12 +49,15 @@ SAMPLE_SECONDS = 0.005
 HEADER = f"""\
 # What each optimization gains
 
-`python -m loadtest.switches` wrote this page; do not edit it.
+`python -m tests.switches` wrote this page; do not edit it.
 
 Each [optimization](optimizations.md) has a workload of the kind that it exists for. The workload runs alternately on a
 node with the switch off and on a node with all switches on. The figures are medians of up to {ROUNDS_MAX} rounds, per
 operation; a pgbench run is one operation. They are the CPU time of the node and its forked workers, unless the workload
 names another measure, which is taken once. The data is {DATA_SET}.
+
+Workloads with gateways or storage nodes run on a fixed set of nodes, without a fleet. Those with two regions run on a
+fleet, but the rows of the commits b2439a34 and e8982614 were measured on three members without one.
 
 A ratio says what one optimization gains on one workload, not how much faster an application becomes. An optimization
 that stays below 1.5 here and gains nothing on the standard benchmarks (`--standard`) should be deleted, unless a
@@ -107,7 +109,8 @@ def gateway(tree: Path, off: Sequence[str]) -> Iterator[Side]:
     """Run the source tree `tree` as a member, two storage nodes and a gateway, with the switches `off` disabled."""
     roles = SHAPES["separate roles"]
     settings = {name: {"roles": each, "optimizations_off": ",".join(off)} for name, each in roles.items()}
-    with cluster(settings, start_command(tree)) as nodes:
+    has_fixture = (tree / "tests/member.py").exists()  # in earlier commits, `boreal start` accepts a member's settings
+    with cluster(settings, ["env", "-C", str(tree), *START] if has_fixture else start_command(tree)) as nodes:
         side = Side(Target("Boreal", HOST, nodes["g1"].port, nodes["g1"].pid))
         side.processes = [each.pid for each in nodes.values()]
         with side.sessions[True], side.sessions[False]:
@@ -181,10 +184,10 @@ def member_output_kb(workload: Workload, gateways_count: int, storage_count: int
 
 def leader_latency_ms(workload: Workload, off: str) -> float:
     """Return the mean latency of the operation at the leader of a new cluster, while the other region writes."""
-    with Regions({"optimizations_off": json.dumps(off.split())}) as regions:
+    with three_regions({"optimizations_off": off.split()}) as regions:
         make_tables(regions)
-        side, count = Side(regions.nodes["n1"].target), 1000
-        with side.sessions[True], side.sessions[False], steady_load(regions.nodes["n2"].target, 200, 8):
+        side, count = Side(regions.leader.target), 1000
+        with side.sessions[True], side.sessions[False], steady_load(regions.other.target, 200, 8):
             time.sleep(1)
             began = time.perf_counter()
             for number in range(count):
@@ -194,12 +197,12 @@ def leader_latency_ms(workload: Workload, off: str) -> float:
 
 def queue_latency_ms(workload: Workload, off: str) -> float:
     """Return the mean latency of the operation in both regions of a new cluster, while the first row is locked."""
-    with Regions({"optimizations_off": json.dumps(off.split())}) as regions, ExitStack() as stack:
+    with three_regions({"optimizations_off": off.split()}) as regions, ExitStack() as stack:
         make_tables(regions)
-        holder = stack.enter_context(regions.connect("n1"))
+        holder = stack.enter_context(regions.leader.connect())
         holder.execute("BEGIN")
         holder.execute("SELECT FROM load ORDER BY id LIMIT 1 FOR UPDATE")
-        sides, count = [Side(regions.nodes[name].target) for name in ("n1", "n2")], 400
+        sides, count = [Side(each.target) for each in (regions.leader, regions.other)], 400
         for session in [session for side in sides for session in side.sessions.values()]:
             stack.enter_context(session)
         began = time.perf_counter()
@@ -255,7 +258,7 @@ def record(row: str) -> None:
 
 def main() -> None:
     """Run the benchmark from the command line."""
-    parser = argparse.ArgumentParser(prog="python -m loadtest.switches", description="what each optimization gains")
+    parser = argparse.ArgumentParser(prog="python -m tests.switches", description="what each optimization gains")
     parser.add_argument("names", nargs="*", metavar="NAME", help="switches to measure (default: all)")
     parser.add_argument("--standard", action="store_true", help="run the standard benchmarks with these switches off")
     parser.add_argument("--commit", default="HEAD", help="the commit that the nodes run")

@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 import psycopg
 
-from loadtest.scale.cluster import Cluster, Node, cluster
+from tests.scale.cluster import Cluster, Node, cluster
 
 RANGES, FILES = "ranges", "files"
 """The archive's folders for the manifests of base snapshots by range, and for their files."""

@@ -9,7 +9,7 @@ from pathlib import Path
 import psycopg
 
 from loadtest.cpu_time import cpu_time_seconds
-from loadtest.scale.cluster import cluster
+from tests.scale.cluster import cluster
 
 ROUNDS = 5
 

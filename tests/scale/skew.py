@@ -15,7 +15,7 @@ from typing import Any
 import psycopg
 
 from loadtest.cpu_time import cpu_time_seconds
-from loadtest.scale.cluster import cluster
+from tests.scale.cluster import cluster
 
 ROWS = 100_000
 HOT_KEYS = range(70_000, 70_000 + ROWS // 100)

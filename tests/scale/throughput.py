@@ -8,7 +8,6 @@ table, so nearly every read goes to a storage node.
 from __future__ import annotations
 
 import os
-import re
 import statistics
 import subprocess
 import time
@@ -20,17 +19,16 @@ import psycopg
 
 from loadtest.cpu_time import cpu_time_seconds
 from loadtest.postgresql import client
-from loadtest.scale.cluster import Cluster, Node, cluster
-from loadtest.scale.quotas import limited
+from loadtest.processes import PROGRESS, WARM_UP_SECONDS
+from loadtest.quotas import limited
+from tests.scale.cluster import Cluster, Node, cluster
 
 SCALE = 2
-WARM_UP_SECONDS = 6
 SCRIPTS = {"reads": "select-only", "writes": "simple-update"}
 ROLES = ("gateways", "storage nodes", "leader", "other members")
 
 _COMMON = {"range_bytes_max": str(2 << 20), "busy_poll_us": "0"}  # polling would use up the quota
 _GATEWAY = {"roles": "frontend", "cache_bytes": str(1 << 20), **_COMMON}
-PROGRESS = re.compile(r"progress: ([\d.]+) s, ([\d.]+) tps")
 _TOTALS = "SELECT (SELECT sum(abalance) FROM pgbench_accounts) = (SELECT sum(delta) FROM pgbench_history)"
 
 

@@ -1,4 +1,4 @@
-"""A cluster of `boreal start` processes with one role each, in one region, with mutual TLS between them."""
+"""A cluster of processes with one role each, in one region, with mutual TLS between them."""
 
 from __future__ import annotations
 
@@ -13,12 +13,14 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any
 
-from loadtest.node_process import START, NodeProcess
+from deploy.server.certificates import make_authority, make_node
+from loadtest.node_process import NodeProcess
 from loadtest.target import free_port
+from tests.member import MEMBER
 
 HOST = "127.0.0.1"
 SETTLE_SECONDS_MAX = 180.0
-_PROGRAM = [sys.executable, "-m", "deploy.cli"]
+START = (sys.executable, "-m", MEMBER, "deploy.cli", "start")
 
 
 class Node(NodeProcess):
@@ -59,12 +61,7 @@ class Cluster(dict[str, Node]):
         self._ports = {name: free_port() for name in members}
         self._stack = stack
         self._start = start
-        self._certify("ca")
-
-    def _certify(self, *arguments: str) -> None:
-        subprocess.run(
-            [*_PROGRAM, "auth", "cert", *arguments, "--out", self._certificates], check=True, capture_output=True
-        )
+        make_authority(self._certificates)
 
     def add(self, nodes: Mapping[str, Mapping[str, str]], disk_bytes: int = 0) -> None:
         """Start nodes, given as settings by name, and return once all are ready.
@@ -77,7 +74,7 @@ class Cluster(dict[str, Node]):
             RuntimeError: A node did not start.
         """
         for name, settings in nodes.items():
-            self._certify("node", name, "--host", HOST, "--ca", str(self._certificates))
+            make_node(name, [HOST], self._certificates, self._certificates)
             common = {
                 "members": ",".join(f"{member}={HOST}:{port}" for member, port in self._ports.items()),
                 "node_name": name,

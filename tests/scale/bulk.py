@@ -8,7 +8,7 @@ from collections.abc import Mapping
 import psycopg
 
 from loadtest.cpu_time import cpu_time_seconds
-from loadtest.scale.cluster import Cluster, cluster
+from tests.scale.cluster import Cluster, cluster
 
 SHAPES = {
     "full node": {"n1": "journal,storage,frontend"},

@@ -13,7 +13,7 @@ from hashlib import sha256
 import psycopg
 
 from loadtest.cpu_time import cpu_time_seconds
-from loadtest.scale.cluster import Cluster, cluster
+from tests.scale.cluster import Cluster, cluster
 
 _SCHEMA = """
 DROP TABLE IF EXISTS item, kind;

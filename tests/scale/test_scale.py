@@ -11,8 +11,8 @@ import subprocess
 import psycopg
 import pytest
 
-from loadtest.scale import inserts, pushdown, storage, throughput
-from loadtest.scale.cluster import cluster
+from tests.scale import inserts, pushdown, storage, throughput
+from tests.scale.cluster import cluster
 
 pytestmark = [pytest.mark.release, pytest.mark.xdist_group("scale"), pytest.mark.timeout(600)]
 

@@ -1,15 +1,16 @@
 """Benchmarks of a cluster with separate members, storage nodes and gateways, on one machine.
 
-    python -m loadtest.scale storage      more data than one storage node's file system holds; then a new node (1 min)
-    python -m loadtest.scale throughput   pgbench on 1, 2 and 4 gateways, each process with a CPU quota (4 min, root)
-    python -m loadtest.scale processes    pgbench on one node with 1, 2 and 4 processes, with such quotas (5 min, root)
-    python -m loadtest.scale copy         the CPU time of a COPY through a gateway and at a full node (1 min)
-    python -m loadtest.scale inserts      one client's single-row INSERTs, through gateways and at a full node (1 min)
-    python -m loadtest.scale skew         90 % of the reads on 1 % of the keys: the busiest node's share (3 min)
-    python -m loadtest.scale pushdown     the bytes and round trips of scans and a join at a gateway (1 min)
-    python -m loadtest.scale snapshot     each process's share of a base snapshot with four storage nodes (5 min)
+    python -m tests.scale storage      more data than one storage node's file system holds; then a new node (1 min)
+    python -m tests.scale throughput   pgbench on 1, 2 and 4 gateways, each process with a CPU quota (4 min, root)
+    python -m tests.scale copy         the CPU time of a COPY through a gateway and at a full node (1 min)
+    python -m tests.scale inserts      one client's single-row INSERTs, through gateways and at a full node (1 min)
+    python -m tests.scale skew         90 % of the reads on 1 % of the keys: the busiest node's share (3 min)
+    python -m tests.scale pushdown     the bytes and round trips of scans and a join at a gateway (1 min)
+    python -m tests.scale snapshot     each process's share of a base snapshot with four storage nodes (5 min)
 
-Each command prints its results, and exits with status 1 if a request has failed or a result is wrong.
+These measure the components, with a fixed number of nodes of each kind. A fleet chooses those numbers itself, so the
+nodes are started through `tests.member`. Each command prints its results, and exits with status 1 if a request has
+failed or a result is wrong.
 """
 
 from __future__ import annotations
@@ -17,12 +18,12 @@ from __future__ import annotations
 import argparse
 import sys
 
-from loadtest.scale import bulk, inserts, processes, pushdown, skew, snapshot, storage, throughput
+from tests.scale import bulk, inserts, pushdown, skew, snapshot, storage, throughput
 
 
 def main() -> None:
     """Run a benchmark from the command line."""
-    parser = argparse.ArgumentParser(prog="python -m loadtest.scale", description=__doc__.splitlines()[0])
+    parser = argparse.ArgumentParser(prog="python -m tests.scale", description=__doc__.splitlines()[0])
     commands = parser.add_subparsers(dest="command", required=True)
     command = commands.add_parser("storage", help="the data outgrows each storage node's file system")
     command.add_argument("--nodes", type=int, default=5, help="storage nodes during the load")
@@ -36,18 +37,6 @@ def main() -> None:
     command.add_argument("--clients", type=int, default=64, help="per gateway")
     command.add_argument("--seconds", type=int, default=12, help="duration of each measurement")
     command.set_defaults(run=lambda given: throughput.run(given.gateways, given.quota, given.clients, given.seconds))
-    command = commands.add_parser("processes", help="throughput of one node by its number of processes")
-    command.add_argument("--processes", type=int, nargs="+", default=[1, 2, 4], help="in ascending order")
-    command.add_argument("--quota", type=float, default=0.125, help="the share of a core that stands for a core")
-    command.add_argument("--clients", type=int, default=64)
-    command.add_argument("--seconds", type=int, default=10, help="duration of each measurement")
-    command.add_argument("--scripts", nargs="+", choices=processes.SCRIPTS, default=[*processes.SCRIPTS])
-    command.add_argument("--idle-main", action="store_true", help="give all clients to the secondary processes")
-    command.set_defaults(
-        run=lambda given: processes.run(
-            given.processes, given.quota, given.clients, given.seconds, given.scripts, is_main_idle=given.idle_main
-        )
-    )
     command = commands.add_parser("copy", help="the cost of a bulk load, by process")
     command.add_argument("--rows", type=int, default=1_000_000)
     command.set_defaults(run=lambda given: bulk.run(given.rows))

@@ -7,7 +7,9 @@ With `--idle-main`, only the secondary processes get clients, so `main` is the w
 
 from __future__ import annotations
 
+import argparse
 import os
+import re
 import statistics
 import subprocess
 import tempfile
@@ -21,14 +23,15 @@ import psycopg
 
 from loadtest.builds import wait_until_idle
 from loadtest.cpu_time import cpu_time_seconds
-from loadtest.node_process import START
+from loadtest.node_process import START, NodeProcess
 from loadtest.postgresql import client
-from loadtest.scale.cluster import HOST, Node
-from loadtest.scale.quotas import limited
-from loadtest.scale.throughput import PROGRESS, WARM_UP_SECONDS
+from loadtest.quotas import limited
 from loadtest.target import Target
 
 SCALE = 10
+HOST = "127.0.0.1"
+WARM_UP_SECONDS = 6
+PROGRESS = re.compile(r"progress: ([\d.]+) s, ([\d.]+) tps")
 _NODE_SHIFT = 20  # The bits of a session's process ID above these are 1 in a single node's main process.
 _READ = "\\set aid random(1, {})\nSELECT abalance FROM pgbench_accounts WHERE aid = :aid;"
 _GROUP = (
@@ -47,20 +50,21 @@ SCRIPTS = {
 
 def run(
     counts: Sequence[int], quota: float, clients: int, seconds: int, scripts: Sequence[str], *, is_main_idle: bool
-) -> bool:
-    """Print the results, and return True. A failed transaction raises SystemExit."""
+) -> None:
+    """Print the results. A failed transaction raises SystemExit."""
     print(f"{quota:g} of a core for each process, {clients} clients in all; µs of CPU time per transaction")
     print(f"{'processes':>21} {'tps':>6} {'ratio':>5} {'main':>6} {'others':>6}  MiB of each process (PSS)")
     first: dict[str, float] = {}
     with limited({os.getpid(): None}), tempfile.TemporaryDirectory(prefix="boreal-scale-") as temporary:
         for count in counts:
             # Polling would use up the quota.
-            node = Node(Path(temporary, "data"), {"processes": str(count), "busy_poll_us": "0"}, 0, START)
+            settings = {"BOREAL_PROCESSES": str(count), "BOREAL_BUSY_POLL_US": "0"}
+            node = NodeProcess(Path(temporary, "data"), settings, Path(temporary, "log"), ["setsid", *START])
             with ExitStack() as stack:
                 node.start()
                 stack.callback(node.stop)
                 if not first:
-                    command = [client("pgbench"), "-i", "-I", "dtpgv", "-s", str(SCALE), node.url]
+                    command = [client("pgbench"), "-i", "-I", "dtpgv", "-s", str(SCALE), _url(node)]
                     subprocess.run(command, check=True, capture_output=True)
                 if is_main_idle:
                     _occupy_main(node, clients, stack)
@@ -75,29 +79,30 @@ def run(
                     ]
                     figures = f"{rate:6.0f} {ratio:5.2f} {main_us:6.1f} {others_us:6.0f} "
                     print(f"{name:13} {count:7} {figures}", *sizes, flush=True)
-    return True
 
 
-def _occupy_main(node: Node, count: int, stack: ExitStack) -> None:
+def _occupy_main(node: NodeProcess, count: int, stack: ExitStack) -> None:
     """Give the main process more than `count` idle sessions, so that it passes on that many new ones."""
     with ExitStack() as others:
         while count >= 0:
-            connection = psycopg.connect(node.url)
+            connection = psycopg.connect(_url(node))
             is_main = connection.info.backend_pid >> _NODE_SHIFT == 1
             (stack if is_main else others).callback(connection.close)
             count -= is_main
 
 
-def _secondaries(node: Node) -> list[int]:
+def _secondaries(node: NodeProcess) -> list[int]:
     children = psutil.Process(node.pid).children()
     return [each.pid for each in children if "secondary_process" in " ".join(each.cmdline())]
 
 
-def measure(node: Node, script: Sequence[str], quota: float, clients: int, seconds: int) -> tuple[float, float, float]:
+def measure(
+    node: NodeProcess, script: Sequence[str], quota: float, clients: int, seconds: int
+) -> tuple[float, float, float]:
     """Return (transactions per second, µs of CPU time for each in the main process, the same in all others)."""
     secondaries = _secondaries(node)
     options = ["-n", *script, "-M", "prepared", "-c", str(clients), "-T", str(WARM_UP_SECONDS + seconds + 1)]
-    command = [client("pgbench"), *options, "-P", "1", "--progress-timestamp", node.url]
+    command = [client("pgbench"), *options, "-P", "1", "--progress-timestamp", _url(node)]
 
     def sample() -> tuple[float, float, float]:
         others = sum(map(cpu_time_seconds, secondaries))
@@ -117,3 +122,24 @@ def measure(node: Node, script: Sequence[str], quota: float, clients: int, secon
     rate = statistics.mean(float(tps) for at, tps in PROGRESS.findall(output) if before[0] < float(at) - 0.5 < after[0])
     elapsed, main, others = (end - start for start, end in zip(before, after, strict=True))
     return rate, main / elapsed / rate * 1e6, others / elapsed / rate * 1e6
+
+
+def _url(node: NodeProcess) -> str:
+    return f"postgresql://postgres@{HOST}:{node.port}/postgres"
+
+
+def main() -> None:
+    """Run the benchmark from the command line. It needs root."""
+    parser = argparse.ArgumentParser(prog="python -m loadtest.processes", description=__doc__.splitlines()[0])
+    parser.add_argument("--processes", type=int, nargs="+", default=[1, 2, 4], help="in ascending order")
+    parser.add_argument("--quota", type=float, default=0.125, help="the share of a core that stands for a core")
+    parser.add_argument("--clients", type=int, default=64)
+    parser.add_argument("--seconds", type=int, default=10, help="duration of each measurement")
+    parser.add_argument("--scripts", nargs="+", choices=SCRIPTS, default=[*SCRIPTS])
+    parser.add_argument("--idle-main", action="store_true", help="give all clients to the secondary processes")
+    given = parser.parse_args()
+    run(given.processes, given.quota, given.clients, given.seconds, given.scripts, is_main_idle=given.idle_main)
+
+
+if __name__ == "__main__":
+    main()

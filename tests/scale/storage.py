@@ -18,7 +18,7 @@ from typing import Any
 
 import psycopg
 
-from loadtest.scale.cluster import Cluster, cluster
+from tests.scale.cluster import Cluster, cluster
 
 ROW_BYTES = 1024
 BATCH_ROWS = 1024
