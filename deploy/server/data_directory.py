@@ -70,7 +70,10 @@ class DirectoryOfOtherRole(BorealError):
     """The data directory belongs to a node with other roles."""
 
     sqlstate = "55000"
-    next_step = "Start the node with its former roles, or give the new one a data directory and a name of its own."
+    next_step = (
+        "Use another directory. Only a fleet runs storage nodes and gateways; to move a cluster into one, see "
+        "docs/guides/install.md."
+    )
 
 
 @contextmanager

@@ -1,4 +1,6 @@
-"""Install a cluster by hand on three bare hosts, back it up and recover it, following docs/guides/deploy.md.
+"""Run nodes under the unit `boreal` on three bare hosts, back them up and recover one, following docs/guides/deploy.md.
+
+The nodes form a cluster, so that tests of faults can control each member. A drop-in starts them with `tests.member`.
 
 Method: use real hosts with systemd and sshd (`tests.hosts.machines`). The tests build on each other and must run in
 order. `make hosts` runs them; it needs root on a Debian system with the packages listed in `tests.hosts.machines`.
@@ -32,6 +34,21 @@ ROOT = Path(__file__).parent.parent.parent
 PAGE = (ROOT / "docs" / "guides" / "deploy.md").read_text("utf-8")
 ADDRESSES = {"n1": "10.0.1.1", "n2": "10.0.2.1", "n3": "10.0.3.1"}
 CONFIGURATION = "etc/boreal/boreal.toml"
+MEMBER_DROP_IN = "etc/systemd/system/boreal.service.d/member.conf"
+START_MEMBER = f"""[Service]
+ExecStart=
+ExecStart=/opt/boreal/current/bin/python3 -I /etc/boreal/member.py deploy.cli start --config /{CONFIGURATION}
+"""
+MEMBER_SETTINGS = """cluster = "shop"
+node_id = {number}
+node_name = "{name}"
+region = "{name}"
+tls_certificate_file = "/etc/boreal/clients/node.pem"
+tls_key_file = "/etc/boreal/clients/node.key"
+peer_ca_file = "/etc/boreal/members/ca.pem"
+peer_certificate_file = "/etc/boreal/members/node.pem"
+peer_key_file = "/etc/boreal/members/node.key"
+"""
 BUCKET = "s3://backups/shop"
 
 MISSING = [tool for tool in TOOLS if shutil.which(tool) is None] + (["root"] if os.geteuid() else [])
@@ -66,19 +83,21 @@ class Operator:
                 self.boreal("auth", "cert", "ca", "--out", authority)
             if not out.exists():
                 self.boreal("auth", "cert", "node", name, "--host", machine.address, "--ca", authority, "--out", out)
+            (machine.root / "etc/boreal" / kind).mkdir(exist_ok=True)
             shutil.copy(authority / "ca.pem", machine.root / "etc/boreal" / kind)
             for suffix in (".pem", ".key"):
                 shutil.copy(out / f"{name}{suffix}", machine.root / "etc/boreal" / kind / f"node{suffix}")
-        single, member = code_blocks(PAGE, "toml")[:2]
-        own = member.partition("leader_preferred")[0].replace("node_id = 1", f"node_id = {number}")
-        own = own.replace('"n1"', f'"{name}"').replace("north", name).replace(ADDRESSES["n1"], machine.address)
-        if name == "n3":
-            own = own.replace(f'pg_host = "{machine.address}"', 'roles = ["journal"]')
+        [single] = code_blocks(PAGE, "toml")
+        own = MEMBER_SETTINGS.format(name=name, number=number)
+        own += 'roles = ["journal"]' if name == "n3" else f'pg_host = "{machine.address}"'
         members = [
             f'{{ name = "{each}", host = "{address}", port = 7433, witness = {str(each == "n3").lower()} }}'
             for each, address in ADDRESSES.items()
         ]
         (machine.root / CONFIGURATION).write_text(f"{single}\n{own}\nmembers = [{', '.join(members)}]\n{settings}\n")
+        shutil.copy(ROOT / "tests/member.py", machine.root / "etc/boreal")
+        (machine.root / MEMBER_DROP_IN).write_text(START_MEMBER)
+        machine.run("systemctl daemon-reload")
         machine.run("chgrp -R boreal /etc/boreal; chmod -R g+r /etc/boreal; systemctl enable --now --no-block boreal")
 
     def deploy(self, settings: str = "") -> None:
@@ -239,38 +258,30 @@ def test_http_port_from_other_machines(operator: Operator) -> None:
         assert "HTTP Error 40" in operator.machines.operate(sys.executable, "-c", code, f"{url}/status").stderr
 
 
-def test_a_survivor_is_recovered_and_the_others_join_it(operator: Operator) -> None:
+def test_a_survivor_continues_as_a_single_node(operator: Operator) -> None:
     n1, n2, n3 = operator.machines.all
     operator.ask("n2", "CREATE TABLE last AS SELECT 7")
     for machine in (n1, n3):
         machine.remove()
     n2.power_off()
     n2.boot(operator.machines.base)
-    n2.run(f"systemctl stop boreal; echo 'generation = 2' >> /{CONFIGURATION}")
-    blocks = code_blocks((ROOT / "docs/guides/backups.md").read_text("utf-8"), "sh")
-    [command] = [block for block in blocks if block.startswith("runuser")]
-    assert "as the owner" in n2.run(f"! boreal node member recover --yes --config /{CONFIGURATION} 2>&1")
-    assert "is the only voter" in n2.run(f"echo y | {command}")
-    n2.run("systemctl start boreal")
-    for machine, option in ((n1, ""), (n3, "--witness")):
-        machine.boot(operator.machines.base)
-        order = f"{machine.name} --data /var/lib/boreal"
-        n2.run(f"boreal node member add {order} --host {machine.address} --port 7433 {option}")
-        operator.install(machine, "generation = 2\njoining = true")
-        n2.run(f"until boreal node member promote {order}; do sleep 1; done")
-    n2.power_off()
-    n1.run("until boreal sql -c 'INSERT INTO last VALUES (1)'; do sleep 1; done")
-    assert operator.ask("n1", "SELECT max(l::text) FROM last l") == "(7)"
+    n2.run("systemctl stop boreal")
+    recover = "boreal node recover --data /var/lib/boreal"
+    assert "as the owner" in n2.run(f"! {recover} --yes 2>&1")
+    assert "that of a single node" in n2.run(f"echo y | runuser -u boreal -- {recover} --config /{CONFIGURATION}")
+    (n2.root / MEMBER_DROP_IN).unlink()
+    (n2.root / CONFIGURATION).write_text(code_blocks(PAGE, "toml")[0])
+    n2.run("systemctl daemon-reload; systemctl start boreal; boreal sql -c 'INSERT INTO last VALUES (1)'")
+    assert n2.run("boreal sql --plain -c 'SELECT max(l::text) FROM last l'").split()[-1] == "(7)"
 
 
 def test_units(operator: Operator) -> None:
-    n1 = operator.machines.all[0]
-    units = n1.run("cd /etc/systemd/system; ls -d boreal*.service").split()
-    assert len(units) == 5
+    host = operator.machines.all[1]  # the survivor
+    units = host.run("cd /etc/systemd/system; ls -d boreal*.service").split()
+    assert len(units) == 4
     for unit in units:
-        instance = unit.replace("@", "@gateway")
-        assert n1.run(f"systemd-analyze verify {instance} 2>&1") == ""
-        overall = n1.run(f"systemd-analyze security --no-pager {instance} | grep Overall")
+        assert host.run(f"systemd-analyze verify {unit} 2>&1") == ""
+        overall = host.run(f"systemd-analyze security --no-pager {unit} | grep Overall")
         print(overall)
         # The service needs six capabilities to give each account a user (tenants.conf).
         assert float(overall.split(":")[1].split()[0]) <= (2.7 if unit == "boreal-serve.service" else 2.0)

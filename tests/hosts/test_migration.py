@@ -12,10 +12,10 @@ from pathlib import Path
 
 from deploy.hosts.package import build
 from loadtest.builds import checkout
-from tests.docs.transcript import code_blocks
+from tests.deploy.test_hand_made_clusters import documented_commands
 from tests.hosts import test_deploy
 from tests.hosts.machines import Machines, run
-from tests.hosts.test_deploy import ADDRESSES, ROOT, Operator
+from tests.hosts.test_deploy import ADDRESSES, Operator
 
 pytestmark = test_deploy.pytestmark
 
@@ -46,9 +46,8 @@ def test_a_cluster_moves_into_a_fleet_on_its_hosts(tmp_path: Path) -> None:
         operator.boreal("fleet", "deploy", new, "--yes", "--package", build(place / "packages"))
         assert n1.run("systemctl show boreal --property=MainPID") == before
         n1.run("boreal sql -c 'INSERT INTO t VALUES (DEFAULT); ALTER TABLE t OWNER TO app'")
-        page = (ROOT / "docs/guides/install.md").read_text("utf-8")
-        [commands] = [block for block in code_blocks(page.replace("\n    ", "\n"), "sh") if "restore-cluster" in block]
-        identifier = n1.run(commands).split()[-1]
+        back_up, _, restore = documented_commands()
+        identifier = n1.run(f"{back_up}\n{restore}\necho $id").split()[-1]
         for machine in machines.all:
             machine.run(f"systemctl stop {UNITS}; systemctl disable {UNITS}")
         n1.remove()

@@ -42,8 +42,8 @@ UNLIMITED_JOURNAL = (
 )
 _FREE_SPACE = "Free space as described in docs/guides/disk-space.md."
 NO_STORAGE_NODE = (
-    "This member has no tables, and the cluster has no storage node, so gateways cannot read tables. Start a node with "
-    'roles = ["storage"], or give this member all three roles.'
+    "This member has no tables, and the cluster has no storage node, so gateways cannot read tables. The fleet adds one "
+    "when a host has room; see `boreal status`."
 )
 
 

@@ -38,10 +38,7 @@ class NoMember(BorealError):
     """No member with a quorum has answered a starting gateway or storage node."""
 
     sqlstate = "57P03"
-    next_step = (
-        "Check the members with `boreal status`, and that this node has their addresses (members), their cluster name "
-        "and a certificate from their CA."
-    )
+    next_step = "Check the cluster's members and their hosts with `boreal status CLUSTER`."
 
 
 class Client(JournalPart):

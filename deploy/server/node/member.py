@@ -52,7 +52,6 @@ from storage.disk_room import DiskRoom
 from storage.encoding.bounds import ALL_KEYS, SYSTEM_KEYS, Bounds
 from storage.ranges.range_map import RangeMap
 from storage.ranges.read_requests import OVERVIEW
-from storage.ranges.replica_files import RANGES_NAME
 from storage.ranges.reports import Overview
 from storage.view import WRITE_BUFFER_BYTES, Frontier, StorageView
 
@@ -94,7 +93,7 @@ class Member(JournalPart):
         config, context, closing = self.config, self.context, self.context.closing
         began = time.perf_counter()
         if not config.node.members:
-            _refuse_cluster_directory(context.environment.disk, context.directory)
+            _refuse_member_directory(context.environment.disk, context.directory)
         # An empty member is stopped by its peers. A single node would start as an empty database.
         records = () if config.node.members else (status_file.FILE, scrub.FILE)
         require_journal(context.environment.disk, context.directory, records)
@@ -445,20 +444,16 @@ def _fetch_base(address: str, bounds: Bounds, path: Path, first: int, last: int)
     return fetch_base(address, bounds, path, first, last)
 
 
-def _refuse_cluster_directory(disk: Disk, directory: Path) -> None:
-    """Raise ConfigError if a single node is started on the directory of a cluster's member or storage node."""
-    if (directory / RANGES_NAME).is_dir() and not (directory / "journal").is_dir():
-        owner = "a storage node"
-    else:
-        try:
-            peers = known_peers(disk, str(directory / "journal"))
-        except (OSError, CorruptData):
-            return  # The directory is new, or the journal's recovery repairs or reports the file.
-        if not peers:
-            return
-        owner = f"a member of a cluster with {', '.join(peers)}"
-    refusal = ConfigError(f"{directory} belongs to {owner}, and only a fleet runs clusters")
-    refusal.next_step = f"To move the cluster into a fleet, or to continue it as a single node, see {MOVE_GUIDE}."
+def _refuse_member_directory(disk: Disk, directory: Path) -> None:
+    """Raise ConfigError if a single node starts on a member's directory, where it might commit without its peers."""
+    try:
+        peers = known_peers(disk, str(directory / "journal"))
+    except (OSError, CorruptData):
+        return  # The directory is new, or the journal's recovery repairs or reports the file.
+    if not peers:
+        return
+    refusal = ConfigError(f"{directory} belongs to a member of a cluster with {', '.join(peers)}")
+    refusal.next_step = f"Only a fleet runs clusters. To move this one there, or to a single node, see {MOVE_GUIDE}."
     raise refusal
 
 

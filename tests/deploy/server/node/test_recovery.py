@@ -13,7 +13,7 @@ from journal.log.raft_log import RaftLog
 from storage.view import StorageView
 from tests.deploy.server.backup.test_branch import run
 from tests.deploy.server.keys.places import boreal
-from tests.server import Server, free_port
+from tests.server import ScaleOut, Server, free_port
 from tests.tiers import needs_full_node
 from tests.wan import make_regions
 
@@ -72,3 +72,16 @@ def test_a_witness_completes_the_backup(tmp_path: Path) -> None:
     boreal("data", "restore", tmp_path / "backup", "--data", (node := Server(tmp_path / "restored")).data)
     with node:
         assert run(node.dsn, "SELECT count(*) FROM t") == [(2,)]
+
+
+@pytest.mark.release
+def test_the_whole_journal_of_a_member_without_tables_restores_them(tmp_path: Path) -> None:
+    with ScaleOut(tmp_path / "cluster", storage_nodes=1) as cluster:
+        run(cluster.gateways[0].dsn, "CREATE TABLE t AS SELECT generate_series(1, 100) AS n")
+    with pytest.raises(RuntimeError, match="Only a fleet runs storage nodes"):
+        Server(cluster.storage_nodes[0].directory).start()
+    assert "take a backup" in boreal("node", "recover", "--yes", "--data", cluster.members[0].data)
+    boreal("data", "backup", tmp_path / "backup", "--data", cluster.members[0].data)
+    boreal("data", "restore", tmp_path / "backup", "--data", (node := Server(tmp_path / "restored")).data)
+    with node:
+        assert run(node.dsn, "SELECT sum(n) FROM t") == [(5050,)]
