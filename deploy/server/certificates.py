@@ -144,7 +144,11 @@ class LocalTls(NamedTuple):
 
 
 def ensure_local_tls(
-    directory: Path, hosts: Sequence[str], shared: tuple[Sequence[bytes], str] | None = None
+    directory: Path,
+    hosts: Sequence[str],
+    shared: tuple[Sequence[bytes], str] | None = None,
+    *,
+    keeps_authority: bool = False,
 ) -> LocalTls:
     """Create or renew a local CA and a server certificate in a directory, and return their files.
 
@@ -155,7 +159,8 @@ def ensure_local_tls(
     Args:
         hosts: Addresses, host names and wildcards such as `*.dsql.us-east-1.on.aws`. Loopback is always added.
         shared: Secrets and a domain, for CAs that are the same in several directories and cover the whole domain.
-            The first signs, and the others are only added to the clients' files.
+            The first signs, and the others are only added to the clients' files. An empty domain means `hosts`.
+        keeps_authority: Prefer the directory's present CA to that of the first secret, if it fits `hosts`.
 
     Raises:
         CertificateError: A file is damaged.
@@ -164,9 +169,10 @@ def ensure_local_tls(
     directory.mkdir(0o700, parents=True, exist_ok=True)
     files = LocalTls.of(directory)
     hosts = sorted({*hosts, *_LOOPBACK})
+    permitted = [shared[1], *_LOOPBACK] if shared and shared[1] else hosts
     subtrees = [
         x509.IPAddress(ipaddress.ip_network(name.value)) if isinstance(name, x509.IPAddress) else name
-        for name in (_general_name(host.removeprefix("*.")) for host in ([shared[1], *_LOOPBACK] if shared else hosts))
+        for name in (_general_name(host.removeprefix("*.")) for host in permitted)
     ]
     constraints = x509.NameConstraints(subtrees, None)
 
@@ -175,7 +181,8 @@ def ensure_local_tls(
 
     (name, key), *others = map(derive_authority, dict.fromkeys(shared[0]) if shared else [os.urandom(32)])
     found = _load_fitting(directory / CA_KEY, constraints)
-    if found is not None and not shared:  # clients keep trusting a renewed CA that has the same name and key
+    if found is not None and (keeps_authority or not shared):
+        # Clients keep trusting a renewed CA that has the same name and key.
         name, key = found[0].subject.rfc4514_string().removeprefix("CN="), found[1]
     if found is None or found[1].public_key() != key.public_key() or not _is_current(found[0]):
         found = _store(directory / CA_KEY, builder(name, key), key, key), key

@@ -21,7 +21,7 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from deploy.control.service.administration import ShowDisk, administer
+from deploy.control.fleet.commands import STATUS, ask
 from deploy.server.backup.listing import read_listing
 from deploy.server.backup.target import open_target
 from deploy.server.monitoring.status import NodeStatus, fetch_status
@@ -249,7 +249,7 @@ def test_a_service_keeps_the_backup_of_a_deleted_cluster(tmp_path: Path, monkeyp
         replace_file(clock_file, b"%d" % (40 * DAY))
         time.sleep(4)  # The service looks for expired backups once a second.
         assert sorted(target.rglob("events/*")) == objects != []
-        until(lambda: "40 days ahead" in str(administer(service.directory, ShowDisk())["warnings"]))
+        until(lambda: "40 days ahead" in str(ask(service.directory, STATUS, True).hosts[0].warnings))
 
 
 def test_temporary_keys_last_by_trusted_time(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -7,12 +7,11 @@ import contextlib
 import logging
 import re
 import ssl
-from pathlib import Path
 
 import msgspec
 from msgspec.structs import replace
 
-from deploy.control.fleet import origins
+from deploy.control.fleet import first_host, origins
 from deploy.control.fleet.commands import CONFIRM, REMOVE
 from deploy.control.fleet.control import Control
 from deploy.control.fleet.host_keys import JOIN, HostKey, fingerprint, name_in, peer_certificate
@@ -20,10 +19,12 @@ from deploy.control.fleet.identity import own_host
 from deploy.control.fleet.join_tokens import Grant, JoinTokens, token_id
 from deploy.control.fleet.links import Links, Unavailable
 from deploy.control.fleet.origins import ORIGINS, Origin
-from deploy.control.fleet.state import ADMISSIONS, Admission, Changes, State
+from deploy.control.fleet.placement import system_placement
+from deploy.control.fleet.state import ADMISSIONS, GENERATION_SHIFT, Admission, Changes, State
 from deploy.control.fleet.tasks import EXPECTED
 from deploy.control.fleet.trust import JOIN_HINT, Admissions, Trust
 from deploy.control.service.audit import record_action
+from deploy.control.service.clusters import SYSTEM
 from deploy.control.service.fleet_keys import FleetKeys, key_id
 from deploy.control.service.settings import ServiceSettings
 from deploy.server.config import ConfigError
@@ -67,8 +68,14 @@ async def join(settings: ServiceSettings, token: str) -> None:
     """Give a stopped host a new key, and have the fleet admit it. Raise JoinError, ConfigError or OSError."""
     if not (parts := re.fullmatch(r"(\S+):(\d{1,5})/(\w{32})/(\w{32})", token.strip())):
         raise JoinError("this is not a token")
-    (address, port, expected, secret), own = parts.groups(), own_host(settings)
-    fleet = key_id(settings.read_fleet_key().all[0]) if settings.fleet_key_file.exists() else ""
+    address, port, expected, secret = parts.groups()
+
+    # A fleet of one ends when its host joins another. Any other host may only return to the fleet that it had.
+    was_alone = first_host.is_alone(settings)
+    is_returning = settings.fleet_key_file.exists() and not was_alone
+    own = own_host(settings, may_move=was_alone)
+    fleet = key_id(settings.read_fleet_key().all[0]) if is_returning else ""
+
     key, tls = HostKey(own.name), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
     try:
@@ -85,7 +92,10 @@ async def join(settings: ServiceSettings, token: str) -> None:
         raise JoinError(f"the host at {address}:{port} has not answered: {error!r}") from error
     if reply.refusal:
         raise JoinError(reply.refusal)
-    if fleet and settings.read_fleet_key().current != FleetKeys.parse(reply.keys).current:
+
+    if was_alone:
+        first_host.dissolve(settings)
+    elif is_returning and settings.read_fleet_key().current != FleetKeys.parse(reply.keys).current:
         _revoke_unpublished_keys(settings)
     key.certificate = reply.admissions.by_name[own.name].certificate
     reply.admissions.write(settings.directory)
@@ -117,7 +127,8 @@ def removal(state: State, name: str) -> Changes:
 class HostAdmission:
     """Serves the requests that admit and remove hosts. `tls` is the context for `serve_join`."""
 
-    def __init__(self, directory: Path, control: Control, links: Links, trust: Trust) -> None:
+    def __init__(self, settings: ServiceSettings, control: Control, links: Links, trust: Trust) -> None:
+        directory = settings.directory
         self.tls = trust.key.contexts(directory)[0]
         self.tls.verify_mode = ssl.CERT_NONE
         self._directory = directory
@@ -125,7 +136,7 @@ class HostAdmission:
         self._state = control.state
         self._links = links
         self._trust = trust
-        self.tokens = JoinTokens(directory, control.state, links, trust)
+        self.tokens = JoinTokens(settings, control.state, links, trust)
         links.serve(CONFIRM, self._confirm)
         links.serve(REMOVE, self._remove)
 
@@ -190,7 +201,7 @@ class HostAdmission:
                 raise Unavailable(_TOKEN_ENDED)
             keys = state.fleet_keys  # after the commit, they may include that of a rotation which is about to start
             changes: Changes = {(ADMISSIONS.name, name): admission, (ORIGINS.name, name): Origin.of(grant.requester)}
-            await self._control.commit(changes | self._draining(name, False))
+            await self._control.commit(changes | self._draining(name, False) | self._first_join())
             return keys
 
         keys = await self._control.transact(work)
@@ -199,6 +210,18 @@ class HostAdmission:
         if state.read(ADMISSIONS).get(name) != admission:
             return _Reply("the host was removed, or the fleet's key was rotated, while it was joining")
         return _Reply("", keys.text(), Admissions(state.version, dict(state.read(ADMISSIONS))))
+
+    def _first_join(self) -> Changes:
+        """Return the changes by which a fleet of one gets a system cluster, or none if it has one."""
+        state = self._state
+        if not state.is_alone:
+            return {}
+        # Unlike `found`, this keeps the generation, so that an old disk image cannot pass for a recovered fleet.
+        own = state.hosts[self._links.name]
+        system = system_placement(state.version >> GENERATION_SHIFT, own.name, member_count=1)
+        # The new host finds this one by its admission, whose address may be from before `fleet_host` was set.
+        admission = replace(state.read(ADMISSIONS)[own.name], address=f"{own.address}:{own.port}")
+        return {("placement", SYSTEM): system, (ADMISSIONS.name, own.name): admission}
 
     def _draining(self, name: str, is_draining: bool) -> Changes:
         host = self._state.hosts.get(name)

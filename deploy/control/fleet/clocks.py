@@ -43,6 +43,8 @@ class FleetClock(HostClock):
         """Compare the time with the voters' clocks, announce whether this host's is wrong, and read theirs again."""
         links, system = self._links, self._state.placements.get(SYSTEM)
         voters = {node.host for node in system.voters} if system is not None else set()
+        if self._state.is_alone:
+            voters = {links.name}
         fresh_at = self._monotonic() - FRESH_SECONDS
         self._readings = {name: each for name, each in self._readings.items() if name in voters and each[0] > fresh_at}
         self.judge([reading for _, reading in self._readings.values()], len(voters), is_voter=links.name in voters)

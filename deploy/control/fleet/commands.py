@@ -35,6 +35,8 @@ class FleetStatus(msgspec.Struct):
     awake: list[str]
     problems: list[str]
     warnings: list[str] = []
+    backup_bytes: dict[str, int] = {}
+    """The size of the backups in the answering host's target, by account."""
 
 
 class JoinToken(msgspec.Struct):

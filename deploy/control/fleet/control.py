@@ -4,6 +4,7 @@
     any host ──ROWS──▶ any host whose presence shows a later version
 
 A commit succeeds only if there has been none since its base version, so decisions on all hosts are serializable.
+Until a second host joins there is no system cluster, and a commit is a write to the only host's own file.
 
 After old disk images, a copy may have changes that the system cluster has lost. They are committed again if there has
 been no other change. Otherwise the host sets its copy aside, and takes the system cluster's.
@@ -15,6 +16,7 @@ import asyncio
 import contextlib
 import logging
 import random
+import sqlite3
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -58,6 +60,12 @@ Result = TypeVar("Result")
 
 class Conflict(Exception):
     """The state has changed since a transaction read it."""
+
+
+class DiskFull(Unavailable):
+    """The only host of a fleet has no room for a commit, which has not happened."""
+
+    next_step = "Free disk space, or delete a cluster."
 
 
 class _Differs(Unavailable):
@@ -110,10 +118,8 @@ class Control:
         reason = "none of its hosts has answered"
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(REFRESH_SECONDS_MAX):
-                while True:
-                    system = self.state.placements.get(SYSTEM)
-                    hosts = [node.host for node in system.nodes if node.state != "joining"] if system else []
-                    for host in sorted(filter(self._links.is_up, hosts), key=lambda each: each != self._server):
+                while not self._commits_locally:
+                    for host in self._system_hosts():
                         try:
                             await self._refresh_from(host)
                         except Unavailable as error:
@@ -122,7 +128,21 @@ class Control:
                             self._server = host
                             return
                     await asyncio.sleep(_PAUSE_SECONDS)
+                return
         raise Unavailable(f"the fleet's system cluster is unavailable: {reason}")
+
+    @property
+    def _commits_locally(self) -> bool:
+        # An old disk image may believe that it is alone, until a host that has joined later connects to it.
+        return self.state.is_alone and len(self._links.present) == 1
+
+    def _system_hosts(self) -> list[str]:
+        """Return the working hosts that may have a member of the system cluster, starting with the last one used."""
+        if (system := self.state.placements.get(SYSTEM)) is not None:
+            hosts = [node.host for node in system.nodes if node.state != "joining"]
+        else:
+            hosts = [name for name in self._links.present if name != self._links.name and self.state.is_alone]
+        return sorted(filter(self._links.is_up, hosts), key=lambda each: each != self._server)
 
     async def transact(self, work: Callable[[], Awaitable[Result]]) -> Result:
         """Run `work` on a current copy, and again whenever its one call of `commit` conflicts.
@@ -157,16 +177,34 @@ class Control:
 
     async def commit(self, changes: Changes) -> None:
         """Commit the changes of the function that `transact` is running, and apply them to the copy."""
-        if changes:
-            host, rows = self._server, self.state.encode(_base.get() + 1, changes)
-            if all(row.body for row in rows):  # a deletion is never throttled
-                self._accounts.charge_change(sum(len(row.body) for row in rows))
-            rows.append(Row(rows[0].version, DIGEST_KEY, str(self.state.digest.value_with(rows))))
-            is_committed, version = await self._links.call(host, _COMMIT, (_base.get(), rows))
-            if not is_committed:
-                await self._fetch(host, version)
+        if not changes:
+            return
+        host, base = self._server, _base.get()
+        rows = self.state.encode(base + 1, changes)
+        if all(row.body for row in rows):  # a deletion is never throttled
+            self._accounts.charge_change(sum(len(row.body) for row in rows))
+        rows.append(Row(rows[0].version, DIGEST_KEY, str(self.state.digest.value_with(rows))))
+
+        if self._commits_locally:
+            await asyncio.shield(self._commit_locally(base, rows))
+            return
+        is_committed, version = await self._links.call(host, _COMMIT, (base, rows))
+        if not is_committed:
+            await self._fetch(host, version)
+            raise Conflict
+        await self._apply(rows)
+
+    async def _commit_locally(self, base: int, rows: list[Row]) -> None:
+        """Commit to this host's file. It must not be canceled, which would leave the file ahead of the memory."""
+        async with self._applying:
+            if self.state.version != base:
                 raise Conflict
-            await self._apply(rows)
+            try:
+                await self.state.apply(rows)
+            except sqlite3.Error as error:
+                kind = DiskFull if error.sqlite_errorcode == sqlite3.SQLITE_FULL else Unavailable
+                raise kind(f"could not store the fleet's state: {error}") from error
+            self._announce(rows)
 
     async def change(self, decide: Callable[[], Changes]) -> None:
         """Commit what `decide` returns for a current copy, unless it finds nothing to do in the present copy."""

@@ -22,7 +22,7 @@ from deploy.control.fleet.loads import Loads
 from deploy.control.fleet.placement import Capacity
 from deploy.control.fleet.repair import Repair
 from deploy.control.fleet.scaling import GATEWAYS_MIN, SIZE_MARGIN, Conditions, Scaler, sessions_to_shed, storage_count
-from deploy.control.fleet.state import Node, Placement, Row, Slot
+from deploy.control.fleet.state import MEMBERS, Node, Placement, Row, Slot
 from deploy.control.fleet.tasks import Tasks, log_failure
 from deploy.control.service.channel import NodeLoad, StorageState
 from deploy.control.service.clusters import DATA_NAME, ClusterStore
@@ -96,6 +96,8 @@ class Growth:
             placement = self._state.placements.get(key)
             if placement is None or self._repair.is_paused or (member := self._repair.steward(placement)) is None:
                 continue
+            if len(placement.slots) < MEMBERS:
+                continue  # Replication comes first.
             if placement.layout == "full" and self._state.clusters[key].status == "CREATING":
                 continue  # `ranged_clones` may have yet to place it
             load = self._loads.of(member)

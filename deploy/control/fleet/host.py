@@ -11,10 +11,9 @@ import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-import msgspec
 from msgspec.structs import replace
 
-from deploy.control.fleet import ranged_clones, restoration
+from deploy.control.fleet import first_host, ranged_clones, restoration
 from deploy.control.fleet.admission import HostAdmission, JoinError
 from deploy.control.fleet.audit_replication import AuditReplicator
 from deploy.control.fleet.clocks import FleetClock, wrong_clocks
@@ -32,12 +31,12 @@ from deploy.control.fleet.nodes import LocalNodes, adoption
 from deploy.control.fleet.placement import Capacity, drain_obstacle, plan
 from deploy.control.fleet.port import FleetPort
 from deploy.control.fleet.proxy import Proxy
-from deploy.control.fleet.registry import MEMBERS, Registry
+from deploy.control.fleet.registry import Registry
 from deploy.control.fleet.repair import Repair
 from deploy.control.fleet.rotation import KeyRotation
 from deploy.control.fleet.scaling import lacks_replicas
 from deploy.control.fleet.set_aside import SetAside
-from deploy.control.fleet.state import Changes, Host, State
+from deploy.control.fleet.state import MEMBERS, Changes, Host, State
 from deploy.control.fleet.state_backup import StateBackup
 from deploy.control.fleet.takeover import Takeover
 from deploy.control.fleet.tasks import Tasks
@@ -56,11 +55,9 @@ from deploy.control.service.metering import DISK_COPIES, Metering
 from deploy.control.service.monitor import Monitor
 from deploy.control.service.named_clusters import NAME_TAG
 from deploy.control.service.operations import Records
-from deploy.control.service.server import api_url
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.supervisor import Destinations, Supervisor
-from deploy.control.service.tables import FILE_NAME as RECORDS_NAME
-from deploy.control.service.tables import Tables, stored_rows
+from deploy.control.service.tables import Tables
 from deploy.server.config import ConfigError
 from deploy.server.data.disk_space import default_reserve_bytes
 from deploy.server.sandbox.faults import Faults, FaultyNetwork, SkewedClock
@@ -88,10 +85,13 @@ _IS_READY = Kind[bool, bool]("is ready")
 
 
 class FleetHost:
-    """Implements `deploy.control.service.server.Fleet`. The constructor raises ConfigError if the host cannot join.
+    """A host's part in its fleet. The constructor raises ConfigError if the host cannot join.
 
     Args:
         host_count: If given, `join` also waits for this many hosts, and until the system cluster is replicated.
+
+    Attributes:
+        on_certificates: Called when the host's certificate needs new regions or CAs.
     """
 
     def __init__(
@@ -114,13 +114,11 @@ class FleetHost:
         self._maintenance = maintenance
         key = settings.read_fleet_key()
         state = self._state = State(settings.directory, key)
-        if not (state.version or settings.fleet_seeds):
-            refusal = ConfigError("this host has not joined its fleet yet, and fleet_seeds is empty")
-            refusal.next_step = (
-                "Set fleet_seeds to the ADDRESS:PORT of a host of the fleet, or run `boreal fleet init`."
-            )
+        if not known_addresses(settings, state):
+            refusal = ConfigError("this host has no copy of its fleet's state, and fleet_seeds is empty")
+            refusal.next_step = "Set fleet_seeds to the ADDRESS:PORT of a host of the fleet."
             raise refusal
-        own = self._own = own_host(settings)
+        own = self._own = own_host(settings, may_move=state.is_alone)
         check_host_key(settings.directory, own.name, state)
         trust, tasks = Trust(settings.directory, state), Tasks()
         self._tasks = tasks
@@ -138,7 +136,7 @@ class FleetHost:
         save_trust = tasks.repeat("store the hosts' admissions", trust.save)
         control.on_rows += [lambda _: trust.update(), lambda _: save_trust()]
         trust.on_change.append(lambda _: links.close_refused())
-        admission = self._admission = HostAdmission(settings.directory, control, links, trust)
+        admission = self._admission = HostAdmission(settings, control, links, trust)
         self._rotation = KeyRotation(settings.directory, control, links, tasks, self._is_system_steward)
         self._nodes = LocalNodes(settings, control, links, tasks, store, supervisor, lifecycle, trust)
         orders = MemberOrders(state, links, store)
@@ -153,7 +151,7 @@ class FleetHost:
             state,
             links,
             loads,
-            api_url(settings),
+            settings.api_url,
             self._own_problems,
             self._problems,
             self._differences,
@@ -202,6 +200,10 @@ class FleetHost:
             newest = max(each.version for each in links.present.values())
             return name in state.hosts and links.present[name].applied_version >= newest
 
+        # Its first client must find the host's new ports and all its earlier clusters. Others wait for a quorum later.
+        while state.is_alone and await self._publish():
+            pass
+
         await links.wait_until(lambda: len(links.present) >= min(len(state.hosts), 2), CATCH_UP_SECONDS_MAX)
         await links.wait_until(lambda: links.present.keys() >= state.hosts.keys(), CONNECT_SECONDS_MAX)
         seconds_max = CATCH_UP_SECONDS_MAX if name in state.hosts else JOIN_WARNING_SECONDS
@@ -221,7 +223,7 @@ class FleetHost:
 
     def check_adoption(self, cluster: Cluster) -> None:
         """Raise ApiError if the fleet cannot run a restored cluster in its regions."""
-        changes = adoption(cluster, self._own.name, self._settings)
+        changes = adoption(cluster, self._own.name, self._settings, self._state.member_count)
         self._registry.check_room(changes["placement", cluster.identifier].slots)
 
     async def adopt(self, cluster: Cluster) -> None:
@@ -257,7 +259,8 @@ class FleetHost:
             changes["host", own.name] = own
         return changes
 
-    async def _publish(self) -> None:
+    async def _publish(self) -> bool:
+        """Announce this host's condition, and commit its changes. Return whether it had any."""
         self._links.announce(is_outdated=self._control.is_outdated or self._nodes.has_outdated_keys)
         self._announce_failures()
         total, _, free = shutil.disk_usage(self._settings.directory)
@@ -265,20 +268,14 @@ class FleetHost:
         self._links.announce(free_bytes=free, total_bytes=total, reserve_bytes=default_reserve_bytes(total))
         if self._links.is_removed:
             raise Unavailable(f"this host {REMOVED}. {JOIN_HINT}")
-        if self._state.version:
-            await self._adopt_records()
-        if self._state.version and self._changes():
-            await self._control.transact(lambda: self._admission.commit(self._changes()))
+        if not self._state.version:
+            return False
 
-    async def _adopt_records(self) -> None:
-        """Enter the records from before this host joined, except where the fleet has or had one of the same name."""
-        if rows := stored_rows(self._settings.directory):
-            own = {(table, name): msgspec.Raw(body) for table, name, body in rows}
-            await self._control.change(
-                lambda: {key: own[key] for key in own if "/".join(key) not in self._state.digest}
-            )
-            file = self._settings.directory / RECORDS_NAME
-            file.replace(file.with_suffix(".joined"))
+        await first_host.adopt_records(self._settings.directory, self._control)
+        has_changes = bool(self._changes())
+        if has_changes:
+            await self._control.transact(lambda: self._admission.commit(self._changes()))
+        return has_changes
 
     def _announce_failures(self) -> None:
         nodes, damaged = self._nodes, self._maintenance.damaged
@@ -318,7 +315,7 @@ class FleetHost:
         return node is not None and node.identifier == record.identifier
 
     def _is_system_steward(self) -> bool:
-        return self._repair.steward(self._state.placements[SYSTEM]) is not None
+        return self._state.is_alone or self._repair.steward(self._state.placements[SYSTEM]) is not None
 
     async def _warnings(self, _: bool) -> list[str]:
         locked = sorted(self._nodes.locked())
@@ -401,9 +398,9 @@ class FleetHost:
         problems += [f"host {each.host.name} is {each.state}" for each in hosts if each.state not in ("up", "full")]
         awake = sorted({key for presence in links.present.values() for key in presence.demanded})
         warnings = self._admission.warnings() + self._rotation.warnings() + await self._admission.tokens.warnings()
-        return FleetStatus(
-            hosts, list(state.placements.values()), awake, problems + self._problems(names_clusters=True), warnings
-        )
+        problems += self._problems(names_clusters=True)
+        backup_bytes = self.metering.backups.used_bytes()
+        return FleetStatus(hosts, list(state.placements.values()), awake, problems, warnings, backup_bytes)
 
     def _label(self, key: str) -> str:
         name = key != SYSTEM and self._state.clusters[key].tags.get(NAME_TAG)
@@ -427,12 +424,13 @@ class FleetHost:
         problems += restoration.problems(state) + wrong_clocks(links)
         degraded, exposed, moving, outdated = [], [], [], []
         releases, capacity = {host.release for host in state.hosts.values()}, Capacity.of(state, links)
+        voters_min = 0 if state.is_alone else MEMBERS  # A fleet of one promises no replication.
         for key, placement in state.placements.items():
             if key != SYSTEM and (key in excused or not state.clusters[key].takes_clients):
                 continue
             size_bytes = DISK_COPIES * self._store.accounts.size(key).size_bytes * (placement.layout == "full")
             planned = plan(placement, capacity, size_bytes) if placement.standby_slots else placement
-            if sum(links.can_run(node.host, placement) for node in placement.voters) < len(placement.slots):
+            if sum(links.can_run(node.host, placement) for node in placement.voters) < voters_min:
                 degraded.append(key)
             elif lacks_replicas(placement, links.is_up, self._loads.of):
                 exposed.append(key)

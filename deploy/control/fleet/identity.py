@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import hashlib
 import secrets
 import sys
@@ -14,38 +15,43 @@ import msgspec
 from deploy import VERSION
 from deploy.control.fleet import host_keys
 from deploy.control.fleet.host_keys import HostKey
+from deploy.control.fleet.placement import system_placement
 from deploy.control.fleet.state import (
     ADMISSIONS,
     DIGEST_KEY,
+    FILE_NAME,
     GENERATION_SHIFT,
+    MEMBERS,
     Admission,
     Changes,
     Host,
-    Node,
-    Placement,
-    Slot,
     State,
 )
 from deploy.control.fleet.trust import JOIN_HINT
 from deploy.control.service.clusters import SYSTEM
-from deploy.control.service.fleet_keys import FleetKeys
+from deploy.control.service.fleet_keys import KEY_BYTES, FleetKeys
 from deploy.control.service.settings import ServiceSettings
 from deploy.server.config import ConfigError
 from frontend.wire.auth.access_keys import AccessKeys
 from journal.durable_files import fsync_directory, replace_file
 
 HOST_FILE_NAME = "host.json"
+_PASSWORDS_KEY_NAME = "passwords.key"
 
 
-def own_host(settings: ServiceSettings) -> Host:
-    """Return this host's record, and give it a name if it has none. Raise ConfigError if it has moved."""
+def own_host(settings: ServiceSettings, *, may_move: bool) -> Host:
+    """Return this host's record, and give it a name if it has none.
+
+    Raises:
+        ConfigError: Its region or address has changed. `may_move` allows that, because no other host knows them yet.
+    """
     file = settings.directory / HOST_FILE_NAME
     earlier = read_host(settings.directory) if file.exists() else None
     host = Host(
         name=earlier.name if earlier is not None else f"h-{secrets.token_hex(5)}",
         region=settings.region,
-        zone=settings.availability_zone or f"{settings.fleet_host}:{settings.fleet_port}",
-        address=settings.fleet_host,
+        zone=settings.availability_zone or f"{settings.fleet_address}:{settings.fleet_port}",
+        address=settings.fleet_address,
         port=settings.fleet_port,
         release=_release(),
         nodes_max=settings.clusters_max,
@@ -54,7 +60,7 @@ def own_host(settings: ServiceSettings) -> Host:
         pg_port=settings.pg_port,
         backup_target=settings.backup_address,
     )
-    if earlier is None:
+    if earlier is None or (may_move and earlier != host):
         replace_file(file, msgspec.json.encode(host))
     elif (earlier.region, earlier.address, earlier.port) != (host.region, host.address, host.port):
         refusal = ConfigError(
@@ -65,6 +71,7 @@ def own_host(settings: ServiceSettings) -> Host:
     return host
 
 
+@functools.cache
 def _release() -> str:
     """Return the name of this build: that of its package, or the version and a hash of the sources."""
     if (about := Path(sys.prefix, "package.json")).exists():
@@ -99,33 +106,47 @@ def check_host_key(directory: Path, name: str, state: State) -> None:
     raise refusal
 
 
-async def found(settings: ServiceSettings) -> None:
+async def found(settings: ServiceSettings, *, is_alone: bool = False) -> None:
     """Make this host the only member of a new system cluster, which starts from the host's copy of the state.
 
     That creates a fleet, or recovers one whose system cluster is lost. The caller must hold the directory's lock.
+
+    Args:
+        is_alone: Create a fleet of one, which has no system cluster until a second host joins.
     """
+    directory = settings.directory
+
     # A new key gets its name last, so that an interrupted creation can be repeated.
     is_new, pending = not settings.fleet_key_file.exists(), settings.fleet_key_file.with_suffix(".pending")
     if is_new and not pending.exists():
-        if (settings.directory / HOST_FILE_NAME).exists():
+        if (directory / host_keys.FILE_NAME).exists() or (directory / FILE_NAME).exists():
             raise ConfigError("this host already belongs to a fleet: bring it back with `boreal fleet join`")
-        replace_file(pending, secrets.token_hex(32).encode() + b"\n")
+        # The URLs of a service of 0.2.0 stay valid, because the secret of their passwords becomes the fleet's key.
+        earlier = directory / _PASSWORDS_KEY_NAME
+        secret = earlier.read_bytes() if earlier.exists() else secrets.token_bytes(KEY_BYTES)
+        replace_file(pending, secret.hex().encode() + b"\n")
     fleet_key = FleetKeys.parse(pending.read_text()) if is_new else settings.read_fleet_key()
     if not (keys := AccessKeys(settings.access_keys_file)).all():
         keys.create("admin")
-    host, slot = own_host(settings), Slot("", "full", SYSTEM)
-    if not (settings.directory / host_keys.FILE_NAME).exists():
-        HostKey(host.name).write(settings.directory)
-    admission = Admission(HostKey.read(settings.directory).certificate, f"{host.address}:{host.port}")
-    with contextlib.closing(State(settings.directory, fleet_key)) as state:
-        generation = max(int(time.time()), (state.version >> GENERATION_SHIFT) + 1)
-        system = Placement(f"{SYSTEM}{generation}", (slot,) * 3, (Node(1, host.name, slot, is_founder=True),), 1)
-        changes: Changes = {("host", host.name): host, ("placement", SYSTEM): system}
-        changes[ADMISSIONS.name, host.name] = admission
+
+    with contextlib.closing(State(directory, fleet_key)) as state:
+        host = own_host(settings, may_move=is_new or is_alone or state.is_alone)
+        if not (directory / host_keys.FILE_NAME).exists():
+            HostKey(host.name).write(directory)
+        admission = Admission(HostKey.read(directory).certificate, f"{host.address}:{host.port}")
+        changes: Changes = {("host", host.name): host, (ADMISSIONS.name, host.name): admission}
         changes |= {("key", key.id): key for key in keys.all() if key.id not in state.keys}
+
+        # All rows get a version of a later generation, so that the other hosts take this state in place of theirs.
+        generation = max(int(time.time()), (state.version >> GENERATION_SHIFT) + 1)
+        if not is_alone:
+            member_count = state.member_count if SYSTEM in state.placements else MEMBERS
+            changes["placement", SYSTEM] = system_placement(generation, host.name, member_count)
         version = generation << GENERATION_SHIFT
         kept = [row._replace(version=version) for row in await state.rows_after(0, "", -1) if row.key != DIGEST_KEY]
         await state.apply(kept + state.encode(version, changes))
+
     if is_new:
         pending.rename(settings.fleet_key_file)
-        fsync_directory(settings.directory)
+        fsync_directory(directory)
+        (directory / _PASSWORDS_KEY_NAME).unlink(missing_ok=True)

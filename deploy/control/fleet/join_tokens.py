@@ -11,7 +11,6 @@ import asyncio
 import contextlib
 import secrets
 import time
-from pathlib import Path
 from typing import NamedTuple
 
 from deploy.control.fleet.commands import LIST_TOKENS, REVOKE_TOKEN, TOKEN, JoinToken
@@ -21,6 +20,7 @@ from deploy.control.fleet.state import State
 from deploy.control.fleet.trust import Trust
 from deploy.control.service.audit import record_action
 from deploy.control.service.fleet_keys import key_id
+from deploy.control.service.settings import ServiceSettings
 from journal.channel import Channel, Kind
 
 TOKEN_SECONDS = 3600.0
@@ -51,8 +51,9 @@ def token_id(secret: bytes) -> str:
 class JoinTokens:
     """The tokens that this host has issued, and the operator's requests for those of all hosts."""
 
-    def __init__(self, directory: Path, state: State, links: Links, trust: Trust) -> None:
-        self._directory = directory
+    def __init__(self, settings: ServiceSettings, state: State, links: Links, trust: Trust) -> None:
+        self._directory = settings.directory
+        self._has_address = bool(settings.fleet_host)
         self._state = state
         self._links = links
         self._trust = trust
@@ -83,6 +84,9 @@ class JoinTokens:
         return [f"{len(tokens)} unused token(s) would admit a host; {advice}"] if tokens else []
 
     async def _issue(self, channel: Channel, _: bool) -> str:
+        if not self._has_address:
+            raise Unavailable("no other host can reach this one: restart it with `boreal serve --fleet-host ADDRESS`")
+
         secret, requester = secrets.token_hex(16), peer_certificate(channel.writer)
         grant = Grant(requester, key_id(self._state.fleet_keys.current), time.monotonic() + TOKEN_SECONDS)
         self._grants[fingerprint(secret.encode())] = grant

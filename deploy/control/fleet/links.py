@@ -15,7 +15,7 @@ import msgspec
 from deploy.control.fleet.host_keys import LINK, peer_certificate
 from deploy.control.fleet.state import Placement, State
 from deploy.control.fleet.tasks import EXPECTED, Tasks
-from deploy.control.fleet.trust import REMOVED
+from deploy.control.fleet.trust import REMOVED, Admissions
 from deploy.control.service.settings import ServiceSettings
 from journal.channel import Channel, Endpoint, Kind, Reply
 from journal.configuration import Peer
@@ -301,7 +301,11 @@ def shared_settings(settings: ServiceSettings) -> str:
 
 def known_addresses(settings: ServiceSettings, state: State) -> set[Address]:
     """Return the addresses of the seeds and of all hosts."""
-    seeds = [seed.rpartition(":") for seed in settings.fleet_seeds]
+    texts = list(settings.fleet_seeds)
+    if not state.version:  # Until it has the state, a host knows the others only from the reply to its joining.
+        admissions = Admissions.read(settings.directory).by_name.values()
+        texts += [each.address for each in admissions if each.address and not each.removed_under]
+    seeds = [text.rpartition(":") for text in texts]
     addresses = {(address.strip("[]"), int(port)) for address, _, port in seeds}
     return addresses | {(host.address, host.port) for host in state.hosts.values()}
 

@@ -1,8 +1,8 @@
 """A whole fleet on one machine (`boreal serve --regions`), for development and tests.
 
 The command's own process is the launcher. It imports all code and then forks each host, so that they share its memory
-and any of them can be killed. The first host has the given directory and ports, so `dsql.env` works as for a plain
-service. The others have their directories under `hosts/`. All hosts keep their ports, because URLs name them.
+and any of them can be killed. The first host has the given directory and ports, so `dsql.env` works as for one
+host. The others have their directories under `hosts/`. All hosts keep their ports, because URLs name them.
 """
 
 from __future__ import annotations
@@ -17,7 +17,6 @@ import socket
 import sys
 import time
 from collections.abc import Callable, Collection, Sequence
-from functools import partial
 from multiprocessing.process import BaseProcess
 from pathlib import Path
 
@@ -26,14 +25,13 @@ from msgspec.structs import replace
 
 from deploy.control.fleet.admission import join
 from deploy.control.fleet.commands import TOKEN, ask
-from deploy.control.fleet.host import FleetHost
+from deploy.control.fleet.first_host import is_alone
 from deploy.control.fleet.identity import HOST_FILE_NAME, found, read_host
-from deploy.control.fleet.registry import MEMBERS
-from deploy.control.fleet.state import Admission, Host
+from deploy.control.fleet.server import prepare_directory, run_service
+from deploy.control.fleet.state import MEMBERS, Admission, Host
 from deploy.control.fleet.trust import Admissions
 from deploy.control.service.fork_server import preload
 from deploy.control.service.local_hosts import FAULTS_NAME, is_serving
-from deploy.control.service.server import prepare_directory, run_service
 from deploy.control.service.settings import ADDRESSES_NAME, FLEET_KEY_NAME, ServiceSettings
 from deploy.server.config import ConfigError
 from deploy.server.data_directory import LAUNCHER_NAME, holder, lock, wait_until_free
@@ -266,13 +264,13 @@ def _launch(
         for each in signals:
             signal.signal(each, signal.SIG_DFL)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, signals)
-        fleet_of = partial(FleetHost, host_count=len(hosts) if announces else 0)
         try:
             directories = [each.directory for each in hosts]
             if not (is_ready and host.fleet_key_file.exists()) and needs_token(host, directories):
                 enroll(host, directories)
             send = sender.send if announces else lambda _: None
-            run_service(host, send, shows_secret=shows_secret, fleet_of=fleet_of, is_preloaded=True)
+            host_count = len(hosts) if announces else 0
+            run_service(host, send, shows_secret=shows_secret, host_count=host_count, is_preloaded=True)
         except (BorealError, OSError) as error:
             report(error)
             sys.exit(1)
@@ -351,13 +349,14 @@ def _layout(settings: ServiceSettings, regions: Sequence[str], zone_count: int) 
             host = replace(host, fleet_seeds=(f"{ADDRESS}:{hosts[0].fleet_port}",), pg_port=0, api_port=0)
             host = replace(host, log_level="warning" if host.log_level == "info" else host.log_level)
         kept = earlier.get(zone, host)
+        has_port = (directory / HOST_FILE_NAME).exists() and (bool(hosts) or not is_alone(settings))
         host = replace(
             host,
             data_directory=str(directory),
             faults_file=str(directory / FAULTS_NAME),
             pg_port=host.pg_port or (kept.pg_port if kept.pg_port in _PORTS else free.pop()),
             api_port=host.api_port or (kept.api_port if kept.api_port in _PORTS else free.pop()),
-            fleet_port=read_host(directory).port if (directory / HOST_FILE_NAME).exists() else free.pop(),
+            fleet_port=read_host(directory).port if has_port else free.pop(),
         )
         hosts.append(host)
     return hosts

@@ -90,9 +90,10 @@ class FleetMonitor(Monitor):
                 self._reports = {host: report for host, report in zip(hosts, reports, strict=True) if report}
                 self._surveyed_at = time.monotonic()
         clusters = [each | self._cluster(each["identifier"], is_operator) for each in listing["clusters"]]
+        system = self._state.placements.get(SYSTEM)
         fleet = {
             "regions": [self._region(each, is_operator) for each in listing["regions"]],
-            "hasQuorum": self._health(self._state.placements[SYSTEM]) != "unavailable",
+            "hasQuorum": system is None or self._health(system) != "unavailable",
             "problems": self._problems() if is_operator else [],
         }
         return listing | {"clusters": clusters, "fleet": fleet}
@@ -102,7 +103,8 @@ class FleetMonitor(Monitor):
         links = self._links
         if links.present[links.name].is_outdated:
             return "this host cannot store changes"
-        if links.is_removed or not any(map(links.has_quorum, self._state.placements.values())):
+        has_quorum = self._state.is_alone or any(map(links.has_quorum, self._state.placements.values()))
+        if links.is_removed or not has_quorum:
             return "this host reaches no cluster's quorum"
         return ""
 

@@ -56,9 +56,9 @@ def member_setting(placement: Placement, node: Node, host: Host) -> MemberSettin
     return MemberSetting(node.name, address, host.port, node.slot.role == "witness")
 
 
-def adoption(record: Cluster, host: str, settings: ServiceSettings) -> Changes:
-    """Return the records that make a host's single node the founder of a replicated cluster."""
-    key, (group, slots) = record.identifier, with_peers(record)
+def adoption(record: Cluster, host: str, settings: ServiceSettings, member_count: int) -> Changes:
+    """Return the records that make a host's single node the founder of a cluster of the fleet (see `with_peers`)."""
+    key, (group, slots) = record.identifier, with_peers(record, member_count)
     changes: Changes = {("cluster", each.identifier): replace(each, placement=key) for each in group}
     changes["placement", key] = with_node(new_placement(slots, settings), host, slots[0], is_founder=True)
     return changes
@@ -91,7 +91,9 @@ class LocalNodes:
         self._keys = AccessKeys(settings.access_keys_file)
         self._identifiers: dict[str, set[str]] = {}  # by placement
         for record in store.all():
-            self._identifiers.setdefault(record.placement, set()).add(record.identifier)
+            # A single node that the state does not know is adopted, whichever placement it had in an earlier fleet.
+            is_placed = record.membership is not None or record.placement in self._state.placements
+            self._identifiers.setdefault(record.placement if is_placed else "", set()).add(record.identifier)
         unplaced = self._identifiers.get("", set())
         self._stale = {*self._state.placements, *self._identifiers, *(unplaced & self._state.deleted)} - {""}
         self._are_keys_stale = True
@@ -117,14 +119,12 @@ class LocalNodes:
 
     def failing(self, damaged: set[str]) -> frozenset[str]:
         """Return `Presence.failing`, given the identifiers of the nodes whose files are damaged."""
-        records = filter(None, map(self._store.get, self._supervisor.failing | damaged))
-        members = [each for each in records if each.membership is not None and each.membership.is_member]
-        return frozenset(self._unapplied.union(each.placement for each in members))
+        return self.placements_of(self._supervisor.failing | damaged) | self._unapplied
 
     def placements_of(self, identifiers: set[str]) -> frozenset[str]:
-        """Return the placements of the members among these nodes."""
+        """Return the placements of the members and single nodes among these nodes."""
         records = filter(None, map(self._store.get, identifiers))
-        return frozenset(each.placement for each in records if each.membership and each.membership.is_member)
+        return frozenset(each.placement for each in records if not each.membership or each.membership.is_member) - {""}
 
     def unfit(self) -> frozenset[tuple[str, int]]:
         """Return `Presence.unfit`."""
@@ -147,12 +147,19 @@ class LocalNodes:
             for key in self._keys.all()
             if key.id not in state.keys or (key.revoked_at is not None and state.keys[key.id].revoked_at is None)
         }
+
         unplaced = self._identifiers.get("", set()).difference(state.clusters).difference(state.deleted)
-        records = [each for each in map(self._store.get, unplaced) if each and each.status in ("ACTIVE", "FAILED")]
-        for record in records[:ADOPTIONS_MAX]:
-            # Only a restored cluster has a region already. Like any clone, it takes no clients until it is replicated.
-            status = "CREATING" if record.region else record.status
-            changes |= adoption(replace(record, region=region, status=status), self._links.name, self._settings)
+        records = filter(None, map(self._store.get, unplaced))
+        records_to_adopt = [each for each in records if each.status != "DELETING" or each.awaits_backup]
+        if state.is_alone:  # Its region can still change, and the clusters move with it.
+            records_to_adopt += [each for each in state.clusters.values() if each.region != region]
+
+        for record in records_to_adopt[:ADOPTIONS_MAX]:
+            # Like a clone, a restored cluster takes no clients until it is replicated.
+            is_restored = record.region and not record.placement
+            status = "CREATING" if is_restored and state.member_count > 1 else record.status
+            record = replace(record, region=region, status=status)
+            changes |= adoption(record, self._links.name, self._settings, state.member_count)
         return changes
 
     async def _retire(self, request: tuple[str, int]) -> bool:
@@ -265,7 +272,7 @@ class LocalNodes:
             present.add(key)
         for identifier in list(present):
             old, new = store.get(identifier), wanted.get(identifier)
-            if old is not None and (new is None or _address(old) != _address(new)):
+            if old is not None and (new is None or _address(old) not in (None, _address(new))):
                 if placement is not None and _is_unknown(old, placement):
                     raise FileExistsError(
                         f"the recovered fleet does not know the member in {store.directory(identifier)}"
@@ -311,9 +318,10 @@ class LocalNodes:
             self._draining.add(identifier)
             self._tasks.spawn(drain())
 
-    async def _save(self, new: Cluster) -> None:
-        old, membership = self._store.get(new.identifier), new.membership
-        assert membership is not None
+    def _with_credentials(self, old: Cluster | None, new: Cluster) -> Cluster:
+        """Complete the result of `_record`. A node keeps its credentials while it accepts the same hosts."""
+        if (membership := new.membership) is None:
+            return new
         peers = self._peer_hosts(new) | self._peer_hosts(old or new)
         hosts = {name: each for name, each in self._trust.certificates.items() if name in peers}
         issuers = {name: fingerprint(each) for name, each in hosts.items()}
@@ -324,22 +332,28 @@ class LocalNodes:
             credentials = self._trust.key.node_credentials(membership.journal, names, hosts.values())
         if old is not None and old.membership is not None and old.membership.is_ranged:
             membership = replace(membership, is_ranged=True)  # a recovered state may be from before the conversion
-        new = replace(new, membership=replace(membership, credentials=credentials, issuers=issuers))
+        return replace(new, membership=replace(membership, credentials=credentials, issuers=issuers))
+
+    async def _save(self, new: Cluster) -> None:
+        """Store a node's record if it has changed, and restart the node if its settings require that."""
+        old = self._store.get(new.identifier)
+        new = self._with_credentials(old, new)
         if old is not None and new.status == "CREATING":  # this host makes the clone, and knows first how it ended
             new = replace(
                 new, status=old.status, failure=old.failure, recoverable_since=old.recoverable_since, ranges=old.ranges
             )
         if new == old:
             return
-        is_single = old is not None and old.membership is None
-        if is_single and not membership.is_founder:
+
+        before, after = old.membership if old is not None else None, new.membership
+        gets_peers = old is not None and before is None and after is not None
+        if gets_peers and after is not None and not after.is_founder:
             raise FileExistsError(f"{self._store.directory(new.identifier)} has another cluster's files: move it")
         await self._store.save(new)
-        # A founder adds members one at a time, so one that learns of two together may be an old disk image.
-        was_alone = old is not None and old.membership is not None and len(old.membership.members) == 1
-        if is_single or (was_alone and membership.is_founder and len(membership.members) > 2):
+
+        if gets_peers or _has_skipped_members(before, after):
             await self._supervisor.restart(new.identifier)  # it runs as a single node
-        elif old and old.membership and old.membership.roles != membership.roles:
+        elif before is not None and after is not None and before.roles != after.roles:
             self._tasks.spawn(self._supervisor.restart(new.identifier))  # no revocation waits for its sessions
         self._lifecycle.follow(old, new)
 
@@ -375,7 +389,16 @@ class LocalNodes:
             if cluster.source is not None and (source := self._state.clusters.get(cluster.source.identifier)):
                 keys = [each.kms_key for each in self._group(source.placement) if each.account == cluster.account]
                 cluster = replace(cluster, source=replace(cluster.source, kms_keys=tuple(keys)))
+        if placement.is_single:  # It keeps its tags, because the state has no other replica to be rebuilt from.
+            return replace(cluster, status=status)
         return replace(cluster, identifier=node.identifier, status=status, membership=membership, tags={}, receipts=())
+
+
+def _has_skipped_members(before: Membership | None, after: Membership | None) -> bool:
+    """Check whether a founder learns of two members together. It adds one at a time, so it may be an old disk image."""
+    if before is None or after is None:
+        return False
+    return after.is_founder and len(before.members) == 1 and len(after.members) > 2
 
 
 def _is_unknown(record: Cluster, placement: Placement) -> bool:
@@ -383,6 +406,8 @@ def _is_unknown(record: Cluster, placement: Placement) -> bool:
     own = record.membership
     if own is None or own.journal != placement.journal:
         return False
+    if placement.is_single:
+        return True
     if own.role == "storage" and own.is_ranged:
         return own.number > placement.last_extra or placement.layout == "full"
     return own.is_member and own.number > placement.last_number

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from deploy.control.fleet.links import Links
-from deploy.control.fleet.state import Host, Node, Placement, Slot, State
-from deploy.control.service.clusters import new_identifier
+from deploy.control.fleet.state import MEMBERS, Host, Node, Placement, Slot, State
+from deploy.control.service.clusters import SYSTEM, new_identifier
 from deploy.control.service.settings import ServiceSettings
 from deploy.server.data.disk_space import is_low
 from journal.proposals.transaction_ids import LEASED_NODES
@@ -71,6 +71,12 @@ def new_placement(slots: list[Slot], settings: ServiceSettings) -> Placement:
     """Return the placement of a new journal, without nodes."""
     window_seconds = settings.cluster_config().limits.conflict_window_seconds
     return Placement(slots[0].cluster, tuple(slots), conflict_window_seconds=window_seconds)
+
+
+def system_placement(generation: int, host: str, member_count: int) -> Placement:
+    """Return the placement of a new system cluster with `member_count` slots, which one host founds."""
+    placement = Placement(f"{SYSTEM}{generation}", (Slot("", "full", SYSTEM),) * member_count)
+    return with_node(placement, host, placement.slots[0], is_founder=True)
 
 
 def emptied(placement: Placement) -> Placement:
@@ -139,6 +145,11 @@ def choose(placement: Placement, capacity: Capacity, member_bytes: int = 0) -> d
     return chosen
 
 
+def zone_count(hosts: Iterable[Host]) -> int:
+    """Return the number of different zones among hosts of any regions."""
+    return len({(host.region, host.zone) for host in hosts})
+
+
 def to_evict(name: str, sizes: Mapping[Placement, int], capacity: Capacity) -> str:
     """Return `Presence.evicted` given the sizes of a host's members: the last one, or the largest that can move."""
     if not capacity.is_up(name):
@@ -176,6 +187,12 @@ def plan(placement: Placement, capacity: Capacity, member_bytes: int = 0) -> Pla
 
     A member leaves only when all chosen hosts have members, so every slot keeps a copy throughout a repair.
     """
+    # A journal from the time when the fleet was small is replicated as soon as three zones can take it.
+    if len(placement.slots) == 1:
+        replicated = replace(placement, slots=placement.slots * MEMBERS)
+        if zone_count(choose(replicated, capacity, member_bytes)) == MEMBERS:
+            placement = replicated
+
     chosen = {host.name: slot for host, slot in choose(placement, capacity, member_bytes).items()}
     if len(chosen) < len(placement.slots):
         return placement

@@ -148,9 +148,12 @@ class Proxy:
             return not_active(self._settings, cluster)
         placement = self._state.placements[cluster.placement]
         has_sql = any(node.runs_sql and node.host in self._links.present for node in placement.all_nodes)
-        if self._links.is_up(self._links.name) and self._links.has_quorum(placement) and has_sql:
+        if not self._links.is_up(self._links.name):
+            message = "unable to accept connection, the service is shutting down"
+        elif not (self._links.has_quorum(placement) and has_sql):
+            message = "unable to accept connection, this host cannot reach a quorum of the cluster"
+        else:
             return None
-        message = "unable to accept connection, this host is stopping or cannot reach a quorum of the cluster"
         return SqlError("57P03", message, hint="Use another host, or check the hosts with `boreal status`.")
 
     def cancel(self, process_id: int, secret: int) -> None:

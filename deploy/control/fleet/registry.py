@@ -6,16 +6,15 @@ import asyncio
 import contextlib
 import functools
 from collections.abc import Callable
-from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 
 from msgspec.structs import replace
 
-from deploy.control.fleet.control import Control
+from deploy.control.fleet.control import Control, DiskFull
 from deploy.control.fleet.links import Links, Unavailable
 from deploy.control.fleet.loads import Loads
-from deploy.control.fleet.placement import Capacity, choose, new_placement, with_node
-from deploy.control.fleet.state import Changes, Placement, Slot
+from deploy.control.fleet.placement import Capacity, choose, new_placement, with_node, zone_count
+from deploy.control.fleet.state import MEMBERS, Changes, Placement, Slot
 from deploy.control.service import model
 from deploy.control.service.api import AwsService
 from deploy.control.service.clusters import Cluster, ClusterStore, new_identifier
@@ -27,12 +26,14 @@ from deploy.control.service.settings import ServiceSettings
 from frontend.wire.auth.access_keys import AccessKey
 from journal.channel import Kind
 
-MEMBERS = 3
 _ASLEEP = Kind[str, float]("asleep")
 
 
-def with_peers(record: Cluster) -> tuple[list[Cluster], list[Slot]]:
-    """Return a new cluster and a peer for each of its `peer_regions`, and the slots of their journal."""
+def with_peers(record: Cluster, member_count: int) -> tuple[list[Cluster], list[Slot]]:
+    """Return a new cluster and a peer for each of its `peer_regions`, and the slots of their journal.
+
+    A single-region cluster gets `member_count` slots.
+    """
     regions = {record.identifier: record.region} | {new_identifier(): region for region in record.peer_regions}
     slots = [Slot(region, "full", name) for name, region in regions.items()]
     if record.witness_region:
@@ -41,7 +42,7 @@ def with_peers(record: Cluster) -> tuple[list[Cluster], list[Slot]]:
         replace(record, identifier=name, region=region, peers=tuple(sorted(regions.keys() - {name})), peer_regions=())
         for name, region in regions.items()
     ]
-    return group, slots * MEMBERS if len(slots) == 1 else slots
+    return group, slots * member_count if len(slots) == 1 else slots
 
 
 class Registry:
@@ -63,7 +64,7 @@ class Registry:
         self._links = links
         self._store = store
         self._loads = loads
-        operations_in = functools.cache(lambda region: Operations(replace(settings, region=region), self, None))
+        operations_in = functools.cache(lambda region: Operations(replace(settings, region=region), self))
         self._operations = NamedClusters(settings, self, self, operations_in, monitor)
         self._operations_in = operations_in
         links.serve(_ASLEEP, store.asleep_seconds)
@@ -155,10 +156,6 @@ class Registry:
         """Return the directory that the cluster has, or would have, on this host."""
         return self._store.directory(identifier)
 
-    def lock(self, name: str) -> AbstractAsyncContextManager[object]:
-        """Return no lock, because the transaction detects concurrent changes."""
-        return contextlib.nullcontext()
-
     async def asleep_seconds(self, identifier: str) -> float:
         """Return for how long a cluster has been asleep, or 0 if none of its hosts answers promptly."""
         cluster = self.get(identifier)
@@ -185,7 +182,7 @@ class Registry:
             # A multi-region cluster gets its nodes only when its last peer has named the others.
             changes |= self._peer(cluster)
         elif not cluster.placement:
-            clusters, slots = with_peers(cluster)
+            clusters, slots = with_peers(cluster, self._state.member_count)
             self.check_room(tuple(slots))
             if cluster.backup is not None:
                 self._check_residency(
@@ -198,7 +195,16 @@ class Registry:
                 new = replace(peer, owner_verifier=cluster.owner_verifier, is_suspended=cluster.is_suspended)
                 if new != peer:
                     changes["cluster", peer.identifier] = new
-        await self._control.commit(changes)
+        await self._commit(changes, may_use_reserve=not cluster.deletion_protection)
+
+    async def _commit(self, changes: Changes, *, may_use_reserve: bool) -> None:
+        """Commit changes. Those that lead to a deletion may use the disk's reserve, to free a full disk."""
+        while True:
+            try:
+                return await self._control.commit(changes)
+            except DiskFull:
+                if not (may_use_reserve and self._store.shrink_reserve()):
+                    raise
 
     def _gets_last_backup(self, cluster: Cluster) -> bool:
         if not cluster.takes_clients or not self._links.has_quorum(self._state.placements[cluster.placement]):
@@ -217,16 +223,19 @@ class Registry:
 
     def check_room(self, slots: tuple[Slot, ...]) -> None:
         """Raise ApiError unless a new journal could have these members now."""
-        if len(slots) < MEMBERS:
+        if len(slots) > 1 and self._state.is_alone:
+            raise invalid("a multi-region cluster needs hosts in three regions")
+        if 1 < len(slots) < MEMBERS:
             raise invalid("a multi-region cluster needs two peer regions, or one and a witness region")
         if len(set(slots)) > 1:
             self._check_regions([slot.region for slot in slots])
         self._choose(Placement("", slots), Capacity.of(self._state, self._links))
 
     def _choose(self, placement: Placement, capacity: Capacity) -> list[str]:
-        hosts = list(choose(placement, capacity))[:MEMBERS]
-        if len({(host.region, host.zone) for host in hosts}) < MEMBERS:
-            slot = placement.slots[min(len(hosts), MEMBERS - 1)]
+        count = len(placement.slots)
+        hosts = list(choose(placement, capacity))[:count]
+        if zone_count(hosts) < count:
+            slot = placement.slots[min(len(hosts), count - 1)]
             raise self._shortage(slot.region, placement.slots.count(slot))
         return [host.name for host in hosts]
 
@@ -317,12 +326,12 @@ class Registry:
         changes["placement", placement.key] = placement
         return changes
 
-    def _shortage(self, region: str, zone_count: int) -> ApiError:
+    def _shortage(self, region: str, needed_count: int) -> ApiError:
         zones = {host.zone for host in self._state.hosts.values() if host.region == region}
-        if len(zones) < zone_count:
+        if len(zones) < needed_count:
             return invalid(
-                f"a single-region cluster needs hosts in {zone_count} zones, but {region} has {len(zones)}: add hosts, "
-                "or create a multi-region cluster"
+                f"a single-region cluster needs hosts in {needed_count} zones, but {region} has {len(zones)}: add "
+                "hosts, or create a multi-region cluster"
             )
         message = f"too many hosts in {region} are down, full or draining: see `boreal status`, or add hosts"
         return over_quota("*", "hosts", message)

@@ -267,7 +267,7 @@ class Repair:
         if (node := self._next(placement)) is None:
             if not (release := self._new_release(placement)):
                 return False
-            for each in placement.nodes:
+            for each in () if placement.is_single else placement.nodes:  # a single node only had to start
                 await self._orders.send(placement, "confirm", each)
             done = replace(placement, release=release)
         elif node.state == "member":

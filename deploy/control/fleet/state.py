@@ -23,7 +23,7 @@ from typing import Any, Literal, NamedTuple
 import msgspec
 
 from deploy.control.fleet import host_keys
-from deploy.control.service.clusters import Cluster, RangeSource, Role
+from deploy.control.service.clusters import SYSTEM, Cluster, RangeSource, Role
 from deploy.control.service.fleet_keys import FleetKeys, key_id
 from deploy.control.service.settings import FLEET_KEY_NAME
 from deploy.control.service.tables import Changes as Changes
@@ -35,6 +35,8 @@ from journal.durable_files import replace_file
 FILE_NAME = "fleet.db"
 GENERATION_SHIFT = 30
 """The bits of a version above these are the Unix time at which the system cluster was founded or recovered."""
+MEMBERS = 3
+"""The number of voters of a replicated journal."""
 PAGE_ROWS = 100
 DIGEST_KEY = "digest/"
 _SET_ASIDE_PREFIX = f"{FILE_NAME}.set-aside-"
@@ -114,6 +116,7 @@ class Placement(msgspec.Struct, frozen=True):
 
     Attributes:
         journal: Its name among its nodes and in the backup target. After a restore it is KEY-SUFFIX.
+        slots: `MEMBERS` of them, or one until the fleet has the zones for more (`placement.plan`).
         release: The latest release that all its members have run.
         extras: Its gateways and storage nodes. `nodes` has only the members.
         last_extra: The number of the latest of those. It is above those of all members, and is never used again.
@@ -145,6 +148,11 @@ class Placement(msgspec.Struct, frozen=True):
         return self.slots[0].cluster
 
     @property
+    def is_single(self) -> bool:
+        """Check whether it has never had a second node, so that it runs as a single node, which needs no address."""
+        return len(self.slots) == self.last_number == 1 and self.journal == self.key
+
+    @property
     def voters(self) -> list[Node]:
         """Return the members that neither join nor leave, without the standbys."""
         return [node for node in self.nodes if node.state == "member" and not node.is_standby]
@@ -152,6 +160,8 @@ class Placement(msgspec.Struct, frozen=True):
     @property
     def standby_slots(self) -> list[Slot]:
         """Return the slots that are alone behind an endpoint, and so get a standby if there is a host for it."""
+        if len(self.slots) < MEMBERS:
+            return []  # A standby could not take the vote of a lost sole voter.
         return [slot for slot in self.slots if slot.role == "full" and self.slots.count(slot) == 1]
 
     def slots_of(self, role: Role) -> list[Slot]:
@@ -287,6 +297,16 @@ class State:
     def rotation(self) -> Rotation | None:
         """Return the latest rotation, or None if the fleet still has its first key."""
         return self.read(_ROTATIONS).get(ROTATION_KEY[1])
+
+    @property
+    def is_alone(self) -> bool:
+        """Check whether no second host has ever joined. Such a fleet has no system cluster, so this file decides."""
+        return bool(self.version) and SYSTEM not in self.placements
+
+    @property
+    def member_count(self) -> int:
+        """Return how many members a new single-region cluster needs: one, until the system cluster has three."""
+        return len(self.placements[SYSTEM].slots) if SYSTEM in self.placements else 1
 
     def close(self) -> None:
         """Close the file."""

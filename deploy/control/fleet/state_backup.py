@@ -4,6 +4,9 @@
 
 Only the latest object is kept, because an older one would bring back revoked keys. Its name says which fleet owns the
 target. A restored fleet has a new name and may take over its ancestors' targets, after which those write nothing more.
+
+A fleet of one host neither saves its state nor claims a target. It writes only to the folders of its clusters, whose
+names are random, so a host that replaces a lost one can use the same target.
 """
 
 from __future__ import annotations
@@ -124,7 +127,7 @@ def residency_refusal(settings: ServiceSettings, hosts: Iterable[Host], group: l
 
 
 class StateBackup:
-    """Implements `BackupScope` for a fleet."""
+    """Implements `BackupScope`."""
 
     def __init__(
         self,
@@ -180,7 +183,8 @@ class StateBackup:
         """Raise BackupError if another fleet owns the target, or it is in a region where these rows must not be."""
         if refusal := residency_refusal(self._settings, self._state.hosts.values(), group):
             raise BackupError(refusal)
-        await self._own_objects()
+        if not self._state.is_alone:
+            await self._own_objects()
 
     async def finish_deletion(self, key: str) -> None:
         """Commit the deletion of a cluster and its peers."""
@@ -201,7 +205,7 @@ class StateBackup:
         return items
 
     async def _keep_current(self) -> None:
-        if not self.keeps_target():
+        if self._state.is_alone or not self.keeps_target():
             self.error, self._checked = "", None
             self._links.announce(saved_version=None)
             return

@@ -31,7 +31,7 @@ class Tasks:
         return task
 
     def repeat(
-        self, what: str, step: Callable[[], Awaitable[None]], seconds: float | None = None
+        self, what: str, step: Callable[[], Awaitable[object]], seconds: float | None = None
     ) -> Callable[[], None]:
         """Run `step` now, after each call of the returned function, after a failure, and every `seconds` if given.
 

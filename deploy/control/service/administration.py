@@ -17,8 +17,6 @@ from deploy.control.service.audit import record_action
 from deploy.control.service.bills import PRICES, month_name, month_of
 from deploy.control.service.client import SECONDS_MAX, ServiceError
 from deploy.control.service.clusters import Cluster, ClusterStore
-from deploy.control.service.host_clock import HostClock
-from deploy.control.service.maintenance import Maintenance, scrub_problems
 from deploy.control.service.metering import Metering
 from deploy.control.service.model import AccountId
 from deploy.control.service.prices import Prices
@@ -34,7 +32,7 @@ PREFIX = b"administer "
 
 Action = Literal["SuspendCluster", "ResumeCluster", "UnlockCluster", "DeleteCluster"]
 Override = Callable[[str, Callable[[Cluster], Cluster]], Awaitable[Cluster]]
-"""`Operations.override`, or a fleet's equivalent."""
+"""Runs `Operations.override` in a transaction."""
 _CHANGES: dict[Action, Callable[[Cluster], Cluster]] = {
     "SuspendCluster": lambda old: replace(old, is_suspended=True),
     "ResumeCluster": lambda old: replace(old, is_suspended=False),
@@ -67,11 +65,7 @@ class ShowAccounts(msgspec.Struct, tag=True):
     """Return the use and the quotas of all accounts."""
 
 
-class ShowDisk(msgspec.Struct, tag=True):
-    """Return the problems and the warnings about this host's disk and clock."""
-
-
-Request = ChangeCluster | SetQuotas | SetPrices | ShowAccounts | ShowDisk
+Request = ChangeCluster | SetQuotas | SetPrices | ShowAccounts
 
 
 def administer(directory: Path, request: Request) -> dict[str, Any]:
@@ -100,21 +94,12 @@ class Administration:
     """Serves `administer`, and writes an audit entry for each change."""
 
     def __init__(
-        self,
-        settings: ServiceSettings,
-        store: ClusterStore,
-        tables: Tables,
-        metering: Metering,
-        maintenance: Maintenance,
-        override: Override,
-        clock: HostClock,
+        self, settings: ServiceSettings, store: ClusterStore, tables: Tables, metering: Metering, override: Override
     ) -> None:
-        self._clock = clock
         self._directory = settings.directory
         self._accounts = store.accounts
         self._tables = tables
         self._metering = metering
-        self._maintenance = maintenance
         self._override = override
 
     async def serve(self, line: bytes) -> bytes:
@@ -129,12 +114,6 @@ class Administration:
         quotas, name, account = self._accounts.quotas, type(request).__name__, DEFAULT_ACCOUNT
         parameters: dict[str, Any]
         match request:
-            case ShowDisk():
-                full_disk, notes = await self._metering.full_disk(), await self._maintenance.scrub_notes()
-                problems = [*filter(None, [full_disk]), *scrub_problems(notes)]
-                warnings = self._metering.warnings() + self._maintenance.warnings + self._clock.warnings()
-                backups = self._metering.backups.used_bytes()
-                return {"problems": problems, "warnings": warnings, "scrub": notes, "backup_bytes": backups}
             case ShowAccounts():
                 return {
                     key: {"use": use, "quotas": asdict(quotas(key))}

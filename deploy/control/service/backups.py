@@ -35,7 +35,6 @@ from deploy.control.service.background_commands import (
 from deploy.control.service.backup_shares import BackupShares
 from deploy.control.service.channel import Upload
 from deploy.control.service.clusters import DATA_NAME, Cluster, ClusterStore
-from deploy.control.service.lifecycle import Lifecycle
 from deploy.control.service.recovery_points import POINTS, RecoveryPoint, sources_of
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.supervisor import Supervisor
@@ -88,7 +87,7 @@ class Backup(msgspec.Struct, order=True, rename="camel"):
 
 
 class BackupScope(Protocol):
-    """The clusters that share this host's backups: a `SingleScope`, or a fleet.
+    """The clusters that share this host's backups (`deploy.control.fleet.state_backup`).
 
     Attributes:
         error: Why this host could not back up the fleet's state, or "".
@@ -114,39 +113,6 @@ class BackupScope(Protocol):
 
     async def finish_deletion(self, key: str) -> None:
         """Delete a cluster that `awaits_backup`."""
-
-
-class SingleScope:
-    """The `BackupScope` of a plain service."""
-
-    def __init__(self, store: ClusterStore, lifecycle: Lifecycle, tables: Tables) -> None:
-        self.tables = tables
-        self.error = ""
-        self.clusters = store.all
-        self._store = store
-        self._lifecycle = lifecycle
-
-    def group(self, identifier: str) -> list[Cluster]:
-        """Return the cluster, if it exists."""
-        return list(filter(None, [self._store.get(identifier)]))
-
-    def is_in_charge(self, record: Cluster) -> bool:
-        """Return True, because there is no other host."""
-        return True
-
-    def keeps_target(self) -> bool:
-        """Return True, because there is no other host."""
-        return True
-
-    async def require_target(self, group: list[Cluster]) -> None:
-        """Allow it: a plain service has one region, and writes only to folders with its own random IDs."""
-
-    async def finish_deletion(self, key: str) -> None:
-        """Let the deletion proceed."""
-        async with self._store.lock(key):
-            for old in self.group(key):
-                await self._store.save(new := replace(old, awaits_backup=False))
-                self._lifecycle.follow(old, new)
 
 
 def _reaches(position: int, target: EncryptingTarget) -> bool:
@@ -215,7 +181,7 @@ class Backups:
         return warnings | errors | self._errors
 
     async def run(self) -> None:
-        """Work until the task is canceled. A plain service without a target only ends the work that is left."""
+        """Work until the task is canceled."""
         settings, erasures, checked_at = self._settings, dict[str, int](), dict[str, float]()
         async with asyncio.TaskGroup() as tasks:
             if settings.backup_target:
@@ -226,8 +192,6 @@ class Backups:
                 requested = {each.key for each in points if each.status == "CREATING"}
                 usable = [each for each in self._store.all() if each.takes_clients or each.awaits_backup]
                 requested.update(each.journal_key for each in usable if each.awaits_backup)
-                if not (settings.backup_target or settings.fleet_host or requested):
-                    return
                 self._storage_nodes = [each for each in self._store.all() if each.is_storage_node]
                 wanted = [each for each in usable if settings.backup_target or each.journal_key in requested]
                 records = {each.journal_key: each for each in wanted if self._scope.is_in_charge(each)}

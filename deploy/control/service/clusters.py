@@ -1,6 +1,6 @@
 """The durable record of each cluster of the service.
 
-    DIR/clusters/ID/cluster.json   the record, which is the only source of truth
+    DIR/clusters/ID/cluster.json   the record, which follows the fleet's control state
                     policy.json    the record's policy alone, for the cluster's process; empty if there is none
                     policy-ID.json the same for each peer of a multi-region cluster
                     owner-verifier the same for the owner's password, if there is one
@@ -235,7 +235,7 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
         kms_key, is_customer_key: The key that encrypts the cluster or "", and whether a caller has named it.
         awaits_backup: It is DELETING, and runs without clients until its last backup has been taken.
         creation, receipts: The call that created the cluster and the latest calls that changed it, to detect retries.
-        region, placement: In a fleet, the cluster's region, and the name of its placement once it has one.
+        region, placement: The cluster's region, and the name of its placement once it has one.
         peers, witness_region: The IDs of the other clusters of a multi-region cluster, and the region of its witness.
         peer_regions: The regions in which the fleet is to create the peers of a new or restored cluster.
         profile: The cluster's profile, or "" for that of the service.
@@ -243,7 +243,7 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
             During a rotation of the fleet's key, the earlier ones follow after spaces.
         streams, last_stream_number: The change streams, and the highest `Stream.number` that has been used.
         is_suspended: The operator has shut out its clients. Backups and repairs continue.
-        membership: Set in the record that a fleet's host keeps for each of its nodes.
+        membership: Set in the record that a host keeps for each of its nodes, unless that runs as a single node.
         ranges: Set in such a record while the node founds a clone whose members have no tables.
     """
 
@@ -290,7 +290,7 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def backup_folder(self) -> str:
-        """Return its folder in `backup_target`. Joining a fleet, or a restore with it, makes it another database."""
+        """Return its folder in `backup_target`. Replication, or a restore of its fleet, makes it another database."""
         return f"fleet/{self.membership.journal}" if self.membership is not None else self.identifier
 
     @property
@@ -387,7 +387,7 @@ def new_cluster(settings: ServiceSettings, account: str, now: float) -> Cluster:
         recovery_days=default_recovery_days(settings.profile),
         recoverable_since=math.floor(now),
         kms_key=settings.kms_key,
-        region=settings.region if settings.fleet_host else "",
+        region=settings.region,
     )
 
 
@@ -485,7 +485,11 @@ class ClusterStore:
         """Create or replace a record durably."""
         directory, old = self.directory(cluster.identifier), self.get(cluster.identifier)
         if old is None:
-            await asyncio.to_thread(_create, directory, cluster)
+            # No other member can replace a single node whose record is damaged, so it keeps its files.
+            if cluster.membership is None and directory.is_dir():
+                await asyncio.to_thread(self._replace, directory, cluster, with_policy=True)
+            else:
+                await asyncio.to_thread(_create, directory, cluster)
             if self.isolation is not None:
                 self.isolation.admit(directory, cluster.owner)
         else:
@@ -521,6 +525,12 @@ class ClusterStore:
         with contextlib.suppress(OSError):  # it has further directories
             directory.parent.rmdir()
 
+    def shrink_reserve(self) -> bool:
+        """Give up some of the reserved disk space, and return False if there is none left."""
+        size_bytes = self._reserve.stat().st_size
+        os.truncate(self._reserve, max(size_bytes - _RESERVE_STEP_BYTES, 0))
+        return size_bytes > 0
+
     def _fill_reserve(self) -> None:
         # If there is no space yet, the next deletion or start tries again.
         with contextlib.suppress(OSError), self._reserve.open("ab") as file:
@@ -533,9 +543,8 @@ class ClusterStore:
                 return _write(directory, cluster, with_policy=with_policy)
             except OSError as error:
                 is_full = error.errno in (errno.ENOSPC, errno.EDQUOT)
-                if not is_full or cluster.deletion_protection or not (size := self._reserve.stat().st_size):
+                if not is_full or cluster.deletion_protection or not self.shrink_reserve():
                     raise
-                os.truncate(self._reserve, max(size - _RESERVE_STEP_BYTES, 0))
 
     def _load(self, directory: Path) -> None:
         if directory.name == SET_ASIDE_NAME:

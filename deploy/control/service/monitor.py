@@ -1,11 +1,12 @@
 """What the console and Prometheus poll on the API port. Nothing here wakes a cluster, or keeps one awake.
 
-The caller has checked the privileges (`named_clusters`). A fleet adds its other hosts (`deploy.control.fleet.monitor`).
+The caller has checked the privileges (`named_clusters`). `deploy.control.fleet.monitor` adds the other hosts.
 """
 
 from __future__ import annotations
 
 import asyncio
+from abc import ABC, abstractmethod
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -35,7 +36,7 @@ class NodeReport(msgspec.Struct):
     problem: str = ""
 
 
-class Monitor:
+class Monitor(ABC):
     """Observes the clusters on this host."""
 
     def __init__(self, store: ClusterStore, supervisor: Supervisor, maintenance: Maintenance) -> None:
@@ -45,15 +46,13 @@ class Monitor:
         self._threads = ThreadPoolExecutor(THREADS_MAX)  # a silent node must not block the threads that save
         self._fetches: dict[str, asyncio.Future[NodeReport]] = {}
 
+    @abstractmethod
     async def overview(self, listing: Response, *, is_operator: bool) -> Response:
         """Add to a response of ListNamedClusters what the console shows besides."""
-        backups = self._maintenance.backups
-        clusters = [each | {"backup": backups.get(each["identifier"])} for each in listing["clusters"]]
-        return listing | {"clusters": clusters}
 
+    @abstractmethod
     def refusal(self) -> str:
         """Return why a load balancer should avoid this host, or "". Its API port is closed while it starts or stops."""
-        return ""
 
     async def gauges(self, backup_seconds: float) -> list[Sample]:
         """Return the operator's samples about nodes and backups. Their number does not depend on the clusters."""
@@ -71,9 +70,9 @@ class Monitor:
             found.append(("boreal_backups_failed", {}, failed_count))
         return found
 
+    @abstractmethod
     async def cluster_report(self, peers: list[Cluster]) -> NodeReport:
         """Return the report of the first of these peer clusters that has a working node."""
-        return await self.node_report(peers[0].identifier)
 
     async def node_report(self, identifier: str) -> NodeReport:
         """Return the report of a node on this host. Concurrent calls share one request."""

@@ -23,9 +23,8 @@ from deploy.control.service import model
 from deploy.control.service.clusters import Cluster, default_recovery_days
 from deploy.control.service.model import ApiError, invalid
 from deploy.control.service.monitor import Monitor
-from deploy.control.service.operations import CREATION_LOCK, Caller, Operations, Records, Response, is_retry, receipt_of
+from deploy.control.service.operations import Caller, Operations, Records, Response, is_retry, receipt_of
 from deploy.control.service.settings import ServiceSettings
-from deploy.control.service.supervisor import Supervisor
 from deploy.server.certificates import derive_secret
 from deploy.server.config import is_loopback
 from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT, AccessKey
@@ -67,7 +66,7 @@ class Condition(NamedTuple):
 
 
 class Hosts(Protocol):
-    """The hosts on which clusters run: a `SingleHost`, or a fleet."""
+    """The hosts on which clusters run (`deploy.control.fleet.registry`)."""
 
     @property
     def regions(self) -> Collection[str]:
@@ -86,35 +85,6 @@ class Hosts(Protocol):
         """Check whether the end of a rotation will revoke an access key."""
 
 
-class SingleHost:
-    """Implements `api.Calls` and `Hosts` for a service that is not part of a fleet."""
-
-    def __init__(
-        self, settings: ServiceSettings, store: Records, operations: Operations, nodes: Supervisor, monitor: Monitor
-    ) -> None:
-        self.regions = operations.regions
-        self.call = NamedClusters(settings, store, self, lambda _: operations, monitor).call
-        self._address = settings.client_host(), settings.pg_port
-        self._nodes = nodes
-        self._secret = settings.password_secret
-
-    def client_addresses(self, region: str) -> list[tuple[str, int]]:
-        """Return this host's address."""
-        return [self._address]
-
-    def condition(self, cluster: Cluster) -> Condition:
-        """Return the condition of the cluster's only node."""
-        return Condition(cluster.identifier not in self._nodes.failing, self._nodes.is_awake(cluster.identifier))
-
-    def password_secrets(self) -> list[bytes]:
-        """Return the service's only secret."""
-        return [self._secret()]
-
-    def is_exposed(self, key: AccessKey) -> bool:
-        """Return False, because only a fleet has rotations."""
-        return False
-
-
 class NamedClusters:
     """Carries out Boreal's own operations, and passes all other requests to the `Operations` of their region."""
 
@@ -131,11 +101,9 @@ class NamedClusters:
         self._hosts = hosts
         self._monitor = monitor
         self._operations_in = operations_in
-        settings.password_secret()  # creates it
 
     async def call(self, request: model.Shape, caller: Caller) -> Response:
         """Authorize and carry out a request, with the errors of `Operations.call`."""
-        operations = self._operations_in(caller.region)
         match request:
             case model.GetOverview():
                 is_operator = caller.may("GetFleet", self._settings.cluster_arn(DEFAULT_ACCOUNT, "*"))
@@ -152,21 +120,18 @@ class NamedClusters:
             case model.GetClusterUrl():
                 return self._urls(self._find(request.name, "DbConnectAdmin", caller), request.region, caller)
             case model.CreateNamedCluster():
-                async with self._store.lock(CREATION_LOCK):
-                    return self._describe(self._group(await self._create(request, caller)))
+                return self._describe(self._group(await self._create(request, caller)))
             case model.DeleteNamedCluster() | model.ResetClusterPassword():
                 action = "DeleteCluster" if isinstance(request, model.DeleteNamedCluster) else "DbConnectAdmin"
-                identifier = self._find(request.name, action, caller)[0].identifier
-                async with self._store.lock(identifier):
-                    group = self._find(identifier, action, caller)
-                    if isinstance(request, model.DeleteNamedCluster):
-                        new = self._deleted(group, request.force, caller)
-                    else:
-                        self._require(group, "UpdateCluster", caller)
-                        new = self._with_new_password(group[0])
-                    await operations.save(group[0], new)
-                return {"identifier": identifier, "status": new.status}
-        return await operations.call(request, caller)
+                group = self._find(request.name, action, caller)
+                if isinstance(request, model.DeleteNamedCluster):
+                    new = self._deleted(group, request.force, caller)
+                else:
+                    self._require(group, "UpdateCluster", caller)
+                    new = self._with_new_password(group[0])
+                await self._store.save(new)
+                return {"identifier": new.identifier, "status": new.status}
+        return await self._operations_in(caller.region).call(request, caller)
 
     def _region(self, cluster: Cluster) -> str:
         return cluster.region or self._settings.region
@@ -272,23 +237,20 @@ class NamedClusters:
             deletion_protection_enabled=request.deletion_protection_enabled,
             source=model.ClusterSource(model.PointInTimeSource(source, request.target)) if source else None,
         )
-        async with self._store.lock(source):
-            new = await operations.prepare(creation, caller, 1 + len(peer_regions))
-            for action in ("PutMultiRegionProperties", "AddPeerCluster") if peer_regions else ():
-                self._require([new], action, caller)
-            if witness:
-                self._require([new], "PutWitnessRegion", caller)
+        new = await operations.prepare(creation, caller, 1 + len(peer_regions))
+        for action in ("PutMultiRegionProperties", "AddPeerCluster") if peer_regions else ():
+            self._require([new], action, caller)
+        if witness:
+            self._require([new], "PutWitnessRegion", caller)
 
-            # Without a profile in the request, a branch has its source's, and a new cluster is PostgreSQL-compatible.
-            profile = request.profile or (new.profile or self._settings.profile if source else "postgres")
-            new = replace(
-                new, creation=receipt, profile=profile, peer_regions=tuple(peer_regions), witness_region=witness
-            )
-            if not source:
-                new = replace(new, recovery_days=default_recovery_days(profile))
-            if profile == "postgres":
-                new = self._with_new_password(new)
-            await operations.save(None, new)
+        # Without a profile in the request, a branch has its source's, and a new cluster is PostgreSQL-compatible.
+        profile = request.profile or (new.profile or self._settings.profile if source else "postgres")
+        new = replace(new, creation=receipt, profile=profile, peer_regions=tuple(peer_regions), witness_region=witness)
+        if not source:
+            new = replace(new, recovery_days=default_recovery_days(profile))
+        if profile == "postgres":
+            new = self._with_new_password(new)
+        await self._store.save(new)
         return self._store.get(new.identifier) or new
 
     def _layout(self, request: model.CreateNamedCluster, sources: Group, caller: Caller) -> tuple[list[str], str]:

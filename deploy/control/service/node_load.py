@@ -1,4 +1,4 @@
-"""Measures what a node of a replicated cluster reports, so that the fleet can scale the cluster."""
+"""Measures what a node reports, so that the fleet can show and scale its cluster."""
 
 from __future__ import annotations
 
@@ -32,9 +32,9 @@ class LoadMeter:
         return (load.is_ready, load.voters) != (node.is_ready, node.replica.consensus.voters)
 
     def measure(self) -> NodeLoad | None:
-        """Return the load since the last call, or None for a single node, a witness and a storage node."""
+        """Return the load since the last call, or None for a witness and a storage node."""
         node, journal, services = self._node, self._node.journal, self._node.services
-        if not node.config.node.members or (node.listener is None and journal.placer is None):
+        if node.listener is None and journal.placer is None:
             return None
         (then, before), (now, after) = self._measured, (time.monotonic(), _runnable_seconds())
         self._measured = now, after
@@ -46,7 +46,9 @@ class LoadMeter:
             idle_count = sum(each.idle and earlier.get(id(each)) == each.batches for each in connections)
             load.client_count = _client_count(node)
             load.active_count = load.client_count - idle_count
-        if isinstance(journal, GatewayClient):
+        if not node.config.node.members:
+            load.size_bytes = table_bytes(node) or 0
+        elif isinstance(journal, GatewayClient):
             load.is_ready &= not journal.remote.router.unreadable_count
         elif journal.placer is not None:
             load.size_bytes = self._earlier_bytes if (size_bytes := table_bytes(node)) is None else size_bytes

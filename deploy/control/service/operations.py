@@ -1,8 +1,8 @@
 """What each operation of the API does, and who may call it.
 
-A call on a cluster holds that cluster's lock from the permission check until its change is durable, so concurrent calls
-behave as if they ran one at a time. The functions for single operations do no I/O: they return the new record and the
-response, and `Operations.call` saves the record.
+A call is one transaction on the control state, from the permission check to its change, so concurrent calls behave as
+if they ran one at a time. The functions for single operations do no I/O: they return the new record and the response,
+and `Operations.call` saves the record.
 """
 
 from __future__ import annotations
@@ -14,7 +14,6 @@ import importlib.util
 import math
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractAsyncContextManager
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
@@ -33,7 +32,6 @@ from deploy.control.service.clusters import (
     new_cluster,
     new_identifier,
 )
-from deploy.control.service.lifecycle import Lifecycle
 from deploy.control.service.model import ApiError, invalid, over_quota
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.streams import STREAMS_MAX, Stream, StreamState
@@ -50,7 +48,6 @@ KMS_SECONDS_MAX = 15.0
 _RECOVERY_ACTION = "UpdateClusterRecoveryConfiguration"
 _STREAM = "/stream/"
 _STREAM_OPTIONS = {"ordering": "UNORDERED", "format": "JSON"}
-CREATION_LOCK = "/"  # `_identifier` never returns this
 
 Response = dict[str, Any]
 Result = tuple[Cluster, Response]
@@ -98,7 +95,7 @@ class RestoreCluster(model.CreateCluster, frozen=True, kw_only=True):
 
 
 class Records(Protocol):
-    """Where the records are: in a `ClusterStore`, which describes the methods, or in a fleet's control state."""
+    """The records in the fleet's control state (`deploy.control.fleet.registry`)."""
 
     accounts: Accounts
 
@@ -111,9 +108,6 @@ class Records(Protocol):
     def directory(self, identifier: str) -> Path:
         """Return a cluster's directory."""
 
-    def lock(self, name: str) -> AbstractAsyncContextManager[object]:
-        """Return the lock on a record."""
-
     async def save(self, cluster: Cluster) -> None:
         """Save a record."""
 
@@ -122,13 +116,12 @@ class Records(Protocol):
 
 
 class Operations:
-    """Carries out validated requests for one region. `lifecycle` is None in a fleet, whose hosts follow the records."""
+    """Carries out validated requests for one region. The hosts then follow the saved records."""
 
-    def __init__(self, settings: ServiceSettings, store: Records, lifecycle: Lifecycle | None) -> None:
+    def __init__(self, settings: ServiceSettings, store: Records) -> None:
         self.regions = {settings.region}
         self._settings = settings
         self._store = store
-        self._lifecycle = lifecycle
         self._kms_threads = ThreadPoolExecutor(KMS_CALLS_MAX)  # a silent KMS must not block the threads that save
         self._on_cluster: dict[type[model.Shape], Callable[[Any, Cluster, Caller], Result]] = {
             model.UpdateCluster: self._update,
@@ -150,40 +143,36 @@ class Operations:
 
         Raises:
             ApiError: The request was refused.
-            OSError: The change could not be saved.
+            BorealError: The change could not be saved.
         """
         if isinstance(request, model.ListClusters):
             return self._list(request, caller)
         if isinstance(request, model.CreateCluster):
-            # The source's lock keeps it from being deleted before the clone's record exists.
-            source = request.source.point_in_time.source_cluster_identifier if request.source else ""
-            async with self._store.lock(CREATION_LOCK), self._store.lock(_identifier(source)):
-                peer_count = len(request.peer_regions) if isinstance(request, RestoreCluster) else 0
-                cluster = await self.prepare(request, caller, 1 + peer_count)
-                if self._store.get(cluster.identifier) is None:
-                    await self.save(None, cluster)
-                    cluster = self._store.get(cluster.identifier) or cluster  # a fleet adds the placement
+            peer_count = len(request.peer_regions) if isinstance(request, RestoreCluster) else 0
+            cluster = await self.prepare(request, caller, 1 + peer_count)
+            if self._store.get(cluster.identifier) is None:
+                await self._store.save(cluster)
+                cluster = self._store.get(cluster.identifier) or cluster  # saving has added its placement
             return await self._describe(cluster)
-        if isinstance(request, model.GetCluster):  # without the lock, because it may wait for a KMS
+        if isinstance(request, model.GetCluster):
             return await self._describe(self._find(request.identifier, "GetCluster", caller))
-        if isinstance(request, model.GetStream):  # likewise
+        if isinstance(request, model.GetStream):
             return await self._get_stream(request, caller)
         assert isinstance(request, model.ById | model.ByArn)
         name, stream = _resource(request)
-        async with self._store.lock(_identifier(name)):
-            old = self._find(name, type(request).__name__, caller, stream)
-            receipt = receipt_of(request, caller)
-            for earlier in old.receipts:
-                if is_retry(receipt, earlier):
-                    return earlier.response
-            new, response = self._on_cluster[type(request)](request, old, caller)
-            if new is not old and old.status == "DELETING":
-                raise _conflict(old, "is being deleted")
-            if new is not old and receipt is not None:  # also for equal values, or a retry could undo a later change
-                new = replace(new, receipts=(*old.receipts, replace(receipt, response=response))[-RECEIPTS_MAX:])
-            if new != old:
-                await self.save(old, new)
-            return response
+        old = self._find(name, type(request).__name__, caller, stream)
+        receipt = receipt_of(request, caller)
+        for earlier in old.receipts:
+            if is_retry(receipt, earlier):
+                return earlier.response
+        new, response = self._on_cluster[type(request)](request, old, caller)
+        if new is not old and old.status == "DELETING":
+            raise _conflict(old, "is being deleted")
+        if new is not old and receipt is not None:  # also for equal values, or a retry could undo a later change
+            new = replace(new, receipts=(*old.receipts, replace(receipt, response=response))[-RECEIPTS_MAX:])
+        if new != old:
+            await self._store.save(new)
+        return response
 
     def precheck(self, request: model.Shape, caller: Caller) -> None:
         """Raise AccessDeniedException for a change that neither the key's actions nor a known policy could allow."""
@@ -194,25 +183,15 @@ class Operations:
             name, stream = _resource(request)
             self._find(name, type(request).__name__, caller, stream)
 
-    async def save(self, old: Cluster | None, new: Cluster) -> None:
-        """Save a record, and start the work that its change calls for."""
-        if self._lifecycle is not None and old is not None and old.takes_clients and new.status == "DELETING":
-            has_data = (self._store.directory(new.identifier) / DATA_NAME).exists()
-            new = replace(new, awaits_backup=has_data and bool(self._settings.backup_target))
-        await self._store.save(new)
-        if self._lifecycle is not None:
-            self._lifecycle.follow(old, new)
-
     async def override(self, identifier: str, change: Callable[[Cluster], Cluster]) -> Cluster:
         """Change any cluster for the operator, and return its new record. The errors are those of `call`."""
-        async with self._store.lock(identifier):
-            if (old := self._store.get(identifier)) is None or old.status == "DELETING":
-                raise _not_found(identifier, f"cluster {identifier} does not exist")
-            if (new := change(old)).status == "DELETING":
-                for each in (new, *self._peers(new)):
-                    self.require_deletable(replace(each, deletion_protection=False))
-            await self.save(old, new)
-            return new
+        if (old := self._store.get(identifier)) is None or old.status == "DELETING":
+            raise _not_found(identifier, f"cluster {identifier} does not exist")
+        if (new := change(old)).status == "DELETING":
+            for each in (new, *self._peers(new)):
+                self.require_deletable(replace(each, deletion_protection=False))
+        await self._store.save(new)
+        return new
 
     def _is_here(self, cluster: Cluster) -> bool:
         return cluster.region in ("", self._settings.region)

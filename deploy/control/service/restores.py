@@ -90,7 +90,7 @@ def restoring(directory: Path, request: Request) -> Iterator[tuple[str, Config]]
 async def serve_restore(
     settings: ServiceSettings,
     store: ClusterStore,
-    fleet: Adopter | None,
+    fleet: Adopter,
     line: bytes,
     reader: asyncio.StreamReader,
     writer: asyncio.StreamWriter,
@@ -113,18 +113,14 @@ async def serve_restore(
     try:
         if len(store.all()) >= settings.clusters_max:
             raise invalid("the service is full: delete a cluster, or raise the setting clusters_max")
-        if fleet is not None:
-            fleet.check_adoption(cluster)
-        elif cluster.peer_regions or cluster.witness_region:
-            raise invalid("a multi-region cluster needs a fleet: see `boreal serve --regions`")
+        fleet.check_adoption(cluster)
         data.mkdir(parents=True)
         writer.write(msgspec.json.encode(reply) + b"\n")
         if not await reader.readline():
             return
         await store.save(replace(cluster, recoverable_since=math.floor(trusted_time())))
         logger.info("cluster %s: restored from a backup", cluster.identifier)
-        if fleet is not None:
-            await fleet.adopt(cluster)
+        await fleet.adopt(cluster)
     except (ApiError, BorealError, OSError) as error:
         outcome = (
             f"; cluster {cluster.identifier} is restored, and will appear" if store.get(cluster.identifier) else ""

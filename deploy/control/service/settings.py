@@ -16,12 +16,10 @@ from deploy.server.certificates import LocalTls, host_names
 from deploy.server.config import Config, ConfigError, Duration, FlatConfig, Port, Positive, is_loopback, load
 from deploy.server.logs import LogFormat
 from frontend.wire.auth.policies import Memberships, parse_memberships
-from journal.durable_files import replace_file
 
 ACCESS_KEYS_NAME = "access-keys.json"
 ADDRESSES_NAME = "addresses.json"
 FLEET_KEY_NAME = "fleet.key"
-PASSWORDS_KEY_NAME = "passwords.key"
 CLUSTER_MEMORY_BYTES_MIN = 256 << 20
 
 CLUSTER_DEFAULTS: dict[str, Any] = {
@@ -137,8 +135,9 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
         verify_seconds: Interval at which the files of sleeping clusters are verified. 0 turns it off.
         idle_status_seconds: GetCluster reports a cluster as IDLE after it has slept for this long without a change.
         fleet_host, fleet_port: Address or host name, and port, at which the other hosts of a fleet reach this one.
-            They cannot be changed later. An empty `fleet_host` means that the service is not part of a fleet.
-        fleet_seeds: ADDRESS:PORT of some hosts of the fleet, through which this one joins it.
+            They cannot be changed once there is a second host. Without `fleet_host`, no other host can join.
+        fleet_seeds: ADDRESS:PORT of some hosts of the fleet, through which this one finds it. A host with seeds never
+            starts a new fleet by itself, even after it has lost its disk.
         availability_zone: Hosts of one zone may fail together, so a cluster's members are put in different zones.
             Empty means that this host is a zone of its own.
         region_sets: The lists of regions that a multi-region cluster may combine, including its witness. Empty allows
@@ -245,18 +244,10 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
             refusal.next_step = "Join a fleet with `boreal fleet join`, or create one with `boreal fleet init`."
             raise refusal from error
 
-    def password_secret(self) -> bytes:
-        """Return the secret from which the passwords in URLs are derived. Without a fleet, create it if necessary."""
-        if self.fleet_host:
-            return self.read_fleet_key().current
-        if not (file := self.directory / PASSWORDS_KEY_NAME).exists():
-            replace_file(file, os.urandom(32))
-        return file.read_bytes()
-
     def client_host(self) -> str:
         """Return this host's name or address for URLs. Raise CertificateError if `tls_certificate_file` is invalid."""
         names = host_names(Path(self.tls_certificate_file)) if self.tls_certificate_file else []
-        address = (self.fleet_host or "127.0.0.1") if self.pg_host in ("", "0.0.0.0", "::") else self.pg_host
+        address = self.fleet_address if self.pg_host in ("", "0.0.0.0", "::") else self.pg_host
         if {address, f"*.{address.partition('.')[2]}"}.intersection(names):  # several hosts may share the certificate
             return address
         return next((name for name in names if "*" not in name), address)
@@ -275,6 +266,24 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
     def api_uses_tls(self) -> bool:
         """Check whether the API is reachable from other machines, and so must use TLS."""
         return not is_loopback(self.api_host)
+
+    @property
+    def api_name(self) -> str:
+        """Return the host in the API's URL. A wildcard address has no name of its own, so it gets one in the zone."""
+        is_unnamed = self.api_host in ("", "0.0.0.0", "::") or (self.fleet_host and self.api_uses_tls)
+        return f"api.{self.zone}" if is_unnamed else self.api_host
+
+    @property
+    def api_url(self) -> str:
+        """Return the URL of the API and the console."""
+        scheme = "https" if self.api_uses_tls else "http"
+        host = f"[{self.api_name}]" if ":" in self.api_name else self.api_name
+        return f"{scheme}://{host}:{self.api_port}"
+
+    @property
+    def fleet_address(self) -> str:
+        """Return the address of the fleet port. Without `fleet_host`, only the commands on this machine use it."""
+        return self.fleet_host or "127.0.0.1"
 
     @property
     def memberships(self) -> Memberships:

@@ -239,7 +239,7 @@ class Supervisor:
         return cluster is not None and cluster.process is not None and not cluster.process.is_paused
 
     def loads(self) -> dict[str, NodeLoad]:
-        """Return the latest reports of the SQL nodes that have peers and are running, by identifier."""
+        """Return the latest reports of the SQL nodes that are running, by identifier."""
         late_at = time.monotonic() + SILENT_SECONDS_MAX - LATE_SECONDS
         return {
             identifier: process.load if process.kill_at > late_at else replace(process.load, is_ready=False)

@@ -1,26 +1,20 @@
-"""Durable records of any type, with one interface for a plain service and for a fleet's control state.
+"""Durable records of any type, in the fleet's control state.
 
     ROLES = Table("role", Role)
     await tables.change(lambda: {(ROLES.name, name): Role(...)})
     tables.read(ROLES).get(name)
 
-Records are not encrypted, and every host keeps all of them in memory. A fleet also remembers each deleted name.
+Records are not encrypted, and every host keeps all of them in memory. The state also remembers each deleted name.
 """
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
-import sqlite3
 from collections import defaultdict
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Any, Generic, Protocol, TypeVar
 
 import msgspec
-
-FILE_NAME = "records.db"
 
 Record = TypeVar("Record")
 Changes = dict[tuple[str, str], Any]
@@ -36,7 +30,7 @@ class Table(Generic[Record]):
 
 
 class Tables(Protocol):
-    """`LocalTables`, or a fleet's `Control`, whose waiting methods raise Unavailable if there is no quorum."""
+    """The fleet's `Control`, whose waiting methods raise Unavailable if there is no quorum."""
 
     def read(self, table: Table[Record]) -> Mapping[str, Record]:
         """Return this host's copy of a table, by name."""
@@ -78,52 +72,3 @@ class TableCache:
         """Delete all records."""
         for records in self._records.values():
             records.clear()
-
-
-class LocalTables(TableCache):
-    """The `Tables` of a plain service. Only the service may change them. Failures of the disk raise `sqlite3.Error`."""
-
-    def __init__(self, directory: Path) -> None:
-        super().__init__()
-        self._path = directory / FILE_NAME
-        self._lock = asyncio.Lock()
-        for row in stored_rows(directory):
-            self.put(*row)
-
-    async def refresh(self) -> None:
-        """Do nothing, because there is only one copy."""
-
-    async def change(self, decide: Callable[[], Changes]) -> None:
-        """Commit what `decide` returns."""
-
-        async def commit() -> None:
-            async with self._lock:
-                changes = decide().items()
-                if rows := [(*key, "" if new is None else msgspec.json.encode(new).decode()) for key, new in changes]:
-                    await asyncio.to_thread(self._write, rows)
-                for row in rows:
-                    self.put(*row)
-
-        await asyncio.shield(commit())  # a caller's timeout must not leave the file ahead of the memory
-
-    def _write(self, rows: list[tuple[str, str, str]]) -> None:
-        with contextlib.closing(_open(self._path)) as file, file:
-            file.executemany("REPLACE INTO records VALUES (?, ?, ?)", rows)
-            file.executemany("DELETE FROM records WHERE (kind, name) = (?, ?) AND ? = ''", rows)
-
-
-def stored_rows(directory: Path) -> list[tuple[str, str, str]]:
-    """Return the table, the name and the JSON of each record in the directory of a plain service."""
-    if not (directory / FILE_NAME).exists():
-        return []
-    with contextlib.closing(_open(directory / FILE_NAME)) as file:
-        return file.execute("SELECT * FROM records").fetchall()
-
-
-def _open(path: Path) -> sqlite3.Connection:
-    file = sqlite3.connect(path)
-    file.executescript(
-        "PRAGMA synchronous = EXTRA;"
-        "CREATE TABLE IF NOT EXISTS records (kind text, name text, body text, PRIMARY KEY (kind, name))"
-    )
-    return file

@@ -167,7 +167,10 @@ def _publish(keys: AccessKeys) -> None:
     if (keys.path.parent / FLEET_KEY_NAME).exists():
         from deploy.control.fleet.commands import PUBLISH, ask
         from deploy.control.fleet.links import Unavailable
+        from deploy.control.fleet.trust import Admissions
 
+        if len(Admissions.read(keys.path.parent).by_name) == 1:
+            return  # The only host reads the file itself, and need not be running.
         try:
             behind = ask(keys.path.parent, PUBLISH, True)
         except Unavailable as error:

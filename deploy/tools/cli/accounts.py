@@ -1,4 +1,4 @@
-"""The subcommands of `boreal fleet` with which the operator limits accounts. A single host has them too."""
+"""The subcommands of `boreal fleet` with which the operator limits accounts."""
 
 from __future__ import annotations
 

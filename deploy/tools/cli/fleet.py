@@ -39,17 +39,24 @@ def fleet() -> None:
 def init(config_file: Path | None) -> None:
     """Make this host the first of a new fleet. Its service must be stopped.
 
-    Run this once, on one host. The others join with `boreal fleet token` and `boreal fleet join`.
+    Only a host with the setting fleet_seeds needs this; any other starts a fleet of one by itself. Run it once, on one
+    host. The others join with `boreal fleet token` and `boreal fleet join`. Until there are three zones, this fleet
+    creates no clusters.
     """
+    from deploy.control.fleet.first_host import is_alone
     from deploy.control.fleet.identity import found
 
     settings = _settings(config_file)
-    if settings.fleet_key_file.exists():
-        raise CommandError(
-            f"{settings.fleet_key_file} exists, so this host already belongs to a fleet",
-            "Start it with `boreal serve`.",
-        )
-    _run_stopped(found, settings)
+
+    async def create(settings: ServiceSettings) -> None:
+        if settings.fleet_key_file.exists() and not is_alone(settings):
+            raise CommandError(
+                f"{settings.fleet_key_file} exists, so this host already belongs to a fleet",
+                "Start it with `boreal serve`.",
+            )
+        await found(settings)
+
+    _run_stopped(create, settings)
     click.echo(
         f"created a fleet; unless restore_public_key is set, a restore needs a copy of {settings.fleet_key_file}"
     )
@@ -227,7 +234,7 @@ def exit_with_status(found: FleetStatus, cluster: str | None, as_json: bool) -> 
     from deploy.server.text_tables import show, table
 
     if as_json:
-        click.echo(msgspec.json.encode(found))
+        click.echo(msgspec.json.encode({"ready": not found.problems, **msgspec.structs.asdict(found)}))
     else:
         listing = table("host", "region", "zone", "address", "release", "state", "nodes")
         for each in found.hosts:
@@ -248,6 +255,11 @@ def exit_with_status(found: FleetStatus, cluster: str | None, as_json: bool) -> 
         notes = [note for each in found.hosts for name, note in each.scrub.items() if cluster is None or name in shown]
         for line in scrub_lines([note.read_at for note in notes]):
             click.echo(line)
+        if backups := found.backup_bytes:
+            largest = max(backups, key=backups.__getitem__)
+            total_mb, largest_mb = sum(backups.values()) >> 20, backups[largest] >> 20
+            click.echo(f"backups: {total_mb} MB, of which account {largest} has {largest_mb} MB")
+
         for each in found.hosts:
             for warning in each.warnings:
                 click.echo(f"warning: host {each.host.name}: {warning}")
@@ -274,8 +286,8 @@ def restore_host(target: str, key: str, config_file: Path | None, *, keys_only: 
     """Carry out `boreal fleet restore` on this host, given the text of the saved key."""
     from deploy.control.fleet import restoration
     from deploy.control.fleet.local import restore_layout
+    from deploy.control.fleet.server import prepare_directory
     from deploy.control.fleet.state_backup import read_saved_state
-    from deploy.control.service.server import prepare_directory
     from deploy.control.service.settings import ServiceSettings
 
     settings = load_settings(ServiceSettings, config_file, os.environ, {})
@@ -321,7 +333,7 @@ def _settings(config_file: Path | None) -> ServiceSettings:
 def _run_stopped(work: Callable[[ServiceSettings], Coroutine[None, None, None]], settings: ServiceSettings) -> None:
     import asyncio
 
-    from deploy.control.service.server import prepare_directory
+    from deploy.control.fleet.server import prepare_directory
 
     prepare_directory(settings)
     with lock(settings.directory):

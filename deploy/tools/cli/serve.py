@@ -22,6 +22,7 @@ from journal.system import require_linux
 @click.option("--pg-port", type=int, metavar="N", help="Port of all clusters; 0 picks a free port [default: 5432].")
 @click.option("--api-host", metavar="ADDRESS", help="Address of the API [default: 127.0.0.1].")
 @click.option("--api-port", type=int, metavar="N", help="Port of the API; 0 picks a free port [default: 8400].")
+@click.option("--fleet-host", metavar="ADDRESS", help="Address at which other hosts can join this one [default: none].")
 @click.option("--region", metavar="NAME", help="Region in ARNs and endpoints [default: us-east-1].")
 @click.option("--domain", metavar="NAME", help="Endpoints are ID.dsql.REGION.DOMAIN [default: on.aws].")
 @click.option(
@@ -35,7 +36,8 @@ from journal.system import require_linux
 def serve(**given: Any) -> None:
     """Run many clusters behind Aurora DSQL's API, in the foreground.
 
-    A cluster runs only while it is in use. It is a single node, or has three members if the service is part of a fleet.
+    A cluster runs only while it is in use. One host is a fleet of one, whose clusters are single nodes. They get three
+    members when enough hosts have joined (see `boreal fleet token`).
 
     The directory remembers these options for the next start.
 
@@ -50,7 +52,7 @@ def serve(**given: Any) -> None:
     flags = dict(options)
     config_file, regions, zones, wan = (flags.pop(name) for name in ("config_file", "regions", "zones", "wan"))
     settings = load_settings(ServiceSettings, config_file and Path(config_file), os.environ, flags)
-    from deploy.control.service.server import run_service
+    from deploy.control.fleet.server import run_service
 
     def announce(message: str) -> None:
         remember(options, settings.directory)
@@ -70,9 +72,5 @@ def serve(**given: Any) -> None:
         )
     elif zones is not None or wan is not None:
         raise click.UsageError(f"{'--zones' if zones else '--wan'} requires --regions")
-    elif settings.fleet_host:
-        from deploy.control.fleet.host import FleetHost
-
-        run_service(settings, announce, shows_secret=shows_secret, fleet_of=FleetHost)
     else:
         run_service(settings, announce, shows_secret=shows_secret)

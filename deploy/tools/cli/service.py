@@ -588,7 +588,7 @@ def branch_named(client: ServiceClient, at: str | None, **parameters: Any) -> Re
 
 @_named("list", _show_table)
 def list_named(client: ServiceClient) -> Response:
-    """List your account's clusters in all regions. Only a fleet's clusters that are awake report a size."""
+    """List your account's clusters in all regions. Only those that are awake report a size."""
     return {"clusters": sorted(client.clusters(), key=lambda each: each["name"])}
 
 

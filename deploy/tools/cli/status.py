@@ -22,9 +22,9 @@ from deploy.tools.cli.errors import (
     NumberRange,
     errors_as_json,
 )
-from deploy.tools.cli.fleet import scrub_lines, show_fleet
+from deploy.tools.cli.fleet import show_fleet
 from deploy.tools.cli.hosts import show_status
-from deploy.tools.cli.options import become_account, directory_option, file_option, json_option, option, seconds_option
+from deploy.tools.cli.options import directory_option, file_option, json_option, option, seconds_option
 
 if TYPE_CHECKING:
     from deploy.server.monitoring.status import NodeStatus
@@ -54,7 +54,8 @@ def status(
     ./boreal-service is running. If neither exists, they use what is installed on this host, or else the node on the
     default port.
 
-    Exit status: 0 if the node is ready, or if any one host of the fleet may be stopped; 1 otherwise.
+    Exit status: 0 if the node is ready, or if the fleet has no problem, so that any one of several hosts may be
+    stopped; 1 otherwise.
     """
     from deploy.server.monitoring.status import render
     from deploy.server.text_tables import show
@@ -70,14 +71,7 @@ def status(
             data = discovery.fleet_directory(data) if cluster else data or discovery.running_directory()
             data = data or discovery.directory_here()  # it is stopped, and the error says so
         if data is not None and (cluster or discovery.is_fleet(data)):
-            from deploy.control.service.settings import FLEET_KEY_NAME
-
-            if (data / FLEET_KEY_NAME).exists():
-                show_fleet(data, cluster, as_json)
-            if cluster is None:
-                _show_single_host(data, as_json)
-                return
-            become_account(data := discovery.node_directory(data, cluster))
+            show_fleet(data, cluster, as_json)
         if data is None:
             report = _fetch_status(DEFAULT_URL if url is None else url, ca)
         else:
@@ -87,28 +81,6 @@ def status(
     else:
         show(render(report))
     sys.exit(0 if report.ready else EXIT_ERROR)
-
-
-def _show_single_host(directory: Path, as_json: bool) -> None:
-    from deploy.control.service.administration import ShowDisk, administer
-
-    client = discovery.fleet_client(directory)
-    client.call("ListClusters")  # a process that hangs still holds its lock
-    url, port = client.addresses.api_url, client.addresses.pg_port
-    text = f"ready: one host, with the API at {url} and clusters on port {port}; `boreal cluster list` shows them"
-    disk = administer(directory, ShowDisk())
-    lines = [f"problem: {each}" for each in disk["problems"]] or [text]
-    lines += scrub_lines([note["read_at"] for note in disk.get("scrub", {}).values()])
-    if backups := disk.get("backup_bytes"):
-        largest = max(backups, key=backups.get)
-        lines.append(
-            f"backups: {sum(backups.values()) >> 20} MB, of which account {largest} has {backups[largest] >> 20} MB"
-        )
-    lines += [f"warning: {each}" for each in disk["warnings"]]
-    document = {"ready": not disk["problems"], "api_url": url, "pg_port": port, **disk}
-    click.echo(json.dumps(document) if as_json else "\n".join(lines))
-    if disk["problems"]:
-        sys.exit(EXIT_ERROR)
 
 
 def _local_status(directory: Path) -> NodeStatus:

@@ -263,6 +263,6 @@ class Fleet:
             except (psycopg.errors.CannotConnectNow, psycopg.errors.SerializationFailure):
                 time.sleep(0.2)
             except psycopg.OperationalError as error:  # The error of a login has no SQLSTATE.
-                if "cannot reach a quorum of the cluster" not in str(error):
+                if not any(text in str(error) for text in ("cannot reach a quorum", "service is shutting down")):
                     raise
                 time.sleep(0.2)

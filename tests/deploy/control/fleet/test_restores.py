@@ -23,7 +23,7 @@ def test_a_node_moves_into_a_service(tmp_path: Path) -> None:
     with Service(tmp_path) as service:
         restore = ("service", "restore-cluster", tmp_path / "backup", "--data", service.directory)
         request = Request(service.key.id, (OHIO,), WEST)
-        with pytest.raises(ServiceError, match="needs a fleet"), restoring(service.directory, request):
+        with pytest.raises(ServiceError, match="needs hosts in three regions"), restoring(service.directory, request):
             pass
         boreal(*restore, "--at", "2001-01-01T00:00:00Z", status=1)
         until(lambda: not any((service.directory / "clusters").iterdir()))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import json
 import os
@@ -22,7 +23,9 @@ from botocore.exceptions import ClientError
 from click.testing import CliRunner
 
 from deploy.control.service.client import ServiceClient
-from deploy.control.service.settings import ACCESS_KEYS_NAME, ADDRESSES_NAME, Addresses
+from deploy.control.service.settings import ACCESS_KEYS_NAME, ADDRESSES_NAME, Addresses, ServiceSettings
+from deploy.control.service.tables import Changes, TableCache
+from deploy.server.certificates import LocalTls, ensure_local_tls
 from deploy.tools.cli.main import main
 from frontend.wire.auth.access_keys import AccessKey, AccessKeys
 from loadtest.target import foreign_environment
@@ -133,3 +136,20 @@ def refused(code: str, text: str, call: Callable[..., object], **parameters: obj
             assert set(shape.required_members) <= set(response)
             assert response["ResponseMetadata"]["HTTPStatusCode"] == shape.metadata["error"]["httpStatusCode"]
     return response
+
+
+class MemoryTables(TableCache):
+    """The `Tables` of a test that runs one part of the service in its own process."""
+
+    async def refresh(self) -> None:
+        pass
+
+    async def change(self, decide: Callable[[], Changes]) -> None:
+        await asyncio.sleep(0)
+        for key, record in decide().items():
+            self.put(*key, "" if record is None else msgspec.json.encode(record).decode())
+
+
+def certificates_of(settings: ServiceSettings) -> LocalTls:
+    """Create the certificates that the clusters of a service need."""
+    return ensure_local_tls(settings.tls_directory, [f"*.{settings.zone}"])

@@ -26,12 +26,12 @@ from deploy.control.service.clusters import Cluster, ClusterStore
 from deploy.control.service.ledger import Ledger
 from deploy.control.service.model import ApiError
 from deploy.control.service.settings import ServiceSettings
-from deploy.control.service.tables import LocalTables, TableCache
+from deploy.control.service.tables import TableCache
 from deploy.tools.cli.main import main
 from frontend.errors import SqlError
 from frontend.wire.auth.access_keys import AccessKey
 from tests.deploy.control.fleet.fleets import until
-from tests.deploy.control.service.aws import Service, denying, refused
+from tests.deploy.control.service.aws import MemoryTables, Service, denying, refused
 
 APRIL, DAY, GIB = int(datetime(2025, 4, 1, tzinfo=UTC).timestamp()), 86_400, 1 << 30
 Connection = psycopg.Connection[tuple[Any, ...]]
@@ -113,7 +113,7 @@ def test_years_of_usage_take_a_fixed_number_of_rows(tmp_path: Path) -> None:
 
 def test_a_crash_between_the_commit_and_the_file_counts_nothing_twice(tmp_path: Path) -> None:
     async def run() -> float:
-        settings, tables = ServiceSettings(data_directory=str(tmp_path)), LocalTables(tmp_path)
+        settings, tables = ServiceSettings(data_directory=str(tmp_path)), MemoryTables()
         store = ClusterStore(settings)
         store.accounts.read = tables.read
         for is_posted in (True, False, True, False):

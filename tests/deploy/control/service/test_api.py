@@ -6,6 +6,7 @@ an account of its own.
 
 from __future__ import annotations
 
+import asyncio
 import http.client
 import json
 import re
@@ -26,9 +27,12 @@ from botocore.model import Shape
 from click.testing import CliRunner
 
 from deploy.control.service.model import OPERATIONS, UNSUPPORTED_MEMBERS
+from deploy.control.service.settings import ServiceSettings
 from deploy.tools.cli.main import main
 from frontend.wire.auth.access_keys import ACTIONS
 from frontend.wire.auth.sigv4 import sign_request
+from tests.deploy.control.fleet.fleets import until
+from tests.deploy.control.fleet.one_host import one_host
 from tests.deploy.control.service.aws import QUICKLY, Dsql, Service, refused
 from tests.deploy.control.service.kinesis import stream_request
 
@@ -71,9 +75,9 @@ def test_a_cluster_from_creation_to_deletion(service: Service, dsql: Dsql) -> No
         dsql.update_cluster(identifier=identifier, deletionProtectionEnabled=False)
         assert dsql.delete_cluster(identifier=identifier)["status"] == "DELETING"
         dsql.get_waiter("cluster_not_exists").wait(identifier=identifier, WaiterConfig=QUICKLY)
+        until(lambda: not list(service.directory.glob(f"clusters/{identifier}*")))
         with pytest.raises(psycopg.OperationalError):
             connection.execute("TABLE t")
-    assert not list(service.directory.glob(f"clusters/{identifier}*"))
     error = refused("ResourceNotFoundException", identifier, dsql.get_cluster, identifier=identifier)
     assert (error["resourceId"], error["resourceType"]) == (identifier, "cluster")
 
@@ -331,15 +335,20 @@ def test_acknowledged_calls_survive_a_kill(tmp_path: Path) -> None:
             tag_until_killed()
         assert not isinstance(caught.value, ClientError)
     clusters = service.directory / "clusters"
-    record = clusters / deleted / "cluster.json"
-    record.write_text(record.read_text().replace("ACTIVE", "DELETING"))
+
+    async def commit_deletion() -> None:
+        async with one_host(ServiceSettings(data_directory=str(service.directory))) as (control, _, _):
+            await control.change(lambda: {("cluster", deleted): None, ("placement", deleted): None})
+
+    asyncio.run(commit_deletion())
     (clusters / damaged / "cluster.json").write_text("{")
     (clusters / kept / "policy.json").write_text("")
     (clusters / f"{MISSING}.tmp" / "data").mkdir(parents=True)
-    with Service(tmp_path, clusters_max=2) as service:
+    with Service(tmp_path, clusters_max=3) as service:
         dsql = service.client()
         dsql.get_waiter("cluster_not_exists").wait(identifier=deleted, WaiterConfig=QUICKLY)
-        assert {path.name for path in clusters.iterdir()} == {kept, damaged}
+        until(lambda: {path.name for path in clusters.iterdir()} == {kept, damaged})
+        service.connect(dsql.get_cluster(identifier=damaged)).close()  # its record has been written again
         assert (clusters / kept / "policy.json").read_text() == document
         assert set(acknowledged) <= set(dsql.list_tags_for_resource(resourceArn=arn)["tags"])
         dsql.create_cluster()

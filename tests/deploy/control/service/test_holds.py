@@ -21,11 +21,11 @@ from msgspec.structs import replace
 
 from deploy.control.service.clusters import Cluster, ClusterStore
 from deploy.control.service.fork_server import ForkServer
-from deploy.control.service.server import _certificates
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.supervisor import Supervisor
 from deploy.server.certificates import make_authority, make_node
 from deploy.server.config import Config, MemberSetting
+from tests.deploy.control.service.aws import certificates_of
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -60,7 +60,7 @@ class Host(Supervisor):
 
         settings = ServiceSettings(data_directory=str(directory), idle_seconds=0.05, wake_seconds_max=300, **limits)
         self.store = Store(settings)
-        _certificates(settings)
+        certificates_of(settings)
         super().__init__(settings, self.store, forks)
 
     @property

@@ -12,6 +12,7 @@ import errno
 import gzip
 import select
 import socket
+import sqlite3
 import ssl
 import time
 from pathlib import Path
@@ -21,21 +22,25 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
+from deploy.control.fleet.state import State
 from deploy.control.service import clusters, model, router, supervisor
 from deploy.control.service.api import serve_api
 from deploy.control.service.channel import Status
 from deploy.control.service.clusters import Cluster, ClusterStore
 from deploy.control.service.operations import Caller, Operations
-from deploy.control.service.server import _certificates
 from deploy.control.service.server_certificates import ServerCertificates
 from deploy.control.service.settings import ServiceSettings
 from frontend.offload.channel import PICKLE, Channel
 from frontend.wire.auth.access_keys import AccessKey, AccessKeys
 from frontend.wire.auth.sigv4 import sign_request
+from tests.deploy.control.fleet.one_host import one_host
+from tests.deploy.control.service.aws import certificates_of
 
 NAME = "a" * 26
 CLUSTER = Cluster(identifier=NAME, account="0" * 12, deletion_protection=False, recovery_days=1)
-ADMIN = Caller(AccessKey("id", "secret", f"arn:aws:iam::{'0' * 12}:user/admin", ("dsql:*",), 0), "127.0.0.1")
+ADMIN = Caller(
+    AccessKey("id", "secret", f"arn:aws:iam::{'0' * 12}:user/admin", ("dsql:*",), 0), "127.0.0.1", "us-east-1"
+)
 
 
 def clone_request() -> model.CreateCluster:
@@ -49,7 +54,7 @@ def test_a_clone_is_no_way_around_a_policy(tmp_path: Path) -> None:
         store = ClusterStore(settings)
         policy = f'{{"Statement": {{"Effect": "Deny", "Principal": "*", "Action": {denied}, "Resource": "*"}}}}'
         await store.save(replace(CLUSTER, policy=policy))
-        return await Operations(settings, store, Mock()).call(clone_request(), ADMIN)
+        return await Operations(settings, store).call(clone_request(), ADMIN)
 
     with pytest.raises(model.ApiError, match="not authorized to perform: dsql:DeleteClusterPolicy"):
         asyncio.run(clone_under('["dsql:DbConnect*", "dsql:*ClusterPolicy"]'))
@@ -61,7 +66,7 @@ def test_a_clone_that_waits_for_its_peers_is_no_way_around_a_later_policy(tmp_pa
         settings = ServiceSettings(data_directory=str(tmp_path), fleet_host="127.0.0.1")
         store = ClusterStore(settings)
         await store.save(CLUSTER)
-        operations, wanted = Operations(settings, store, None), model.MultiRegionProperties("us-west-2")
+        operations, wanted = Operations(settings, store), model.MultiRegionProperties("us-west-2")
         source = model.ClusterSource(model.PointInTimeSource(NAME))
         branch = await operations.call(model.CreateCluster(wanted, source=source), ADMIN)
         peer = await operations.call(model.CreateCluster(wanted), ADMIN)
@@ -80,7 +85,7 @@ def test_a_repeated_creation_is_no_way_around_a_later_policy(tmp_path: Path) -> 
     async def repeat() -> None:
         settings = ServiceSettings(data_directory=str(tmp_path))
         store = ClusterStore(settings)
-        operations, request = Operations(settings, store, None), model.CreateCluster(tags={"a": ""}, client_token="1")
+        operations, request = Operations(settings, store), model.CreateCluster(tags={"a": ""}, client_token="1")
         first = await operations.call(request, ADMIN)
         policy = '{"Statement": {"Effect": "Deny", "Principal": "*", "Action": "dsql:*", "Resource": "*"}}'
         await store.save(replace(*store.all(), policy=policy, tags={"later": "secret"}))
@@ -91,12 +96,10 @@ def test_a_repeated_creation_is_no_way_around_a_later_policy(tmp_path: Path) -> 
 
 def test_a_source_is_not_deleted_while_its_clone_is_being_recorded(tmp_path: Path) -> None:
     async def race() -> None:
-        settings = ServiceSettings(data_directory=str(tmp_path))
-        store = ClusterStore(settings)
-        await store.save(CLUSTER)
-        operations = Operations(settings, store, Mock())
-        calls = (operations.call(each, ADMIN) for each in (clone_request(), model.DeleteCluster(NAME)))
-        created, deleted = await asyncio.gather(*calls, return_exceptions=True)
+        async with one_host(ServiceSettings(data_directory=str(tmp_path))) as (control, registry, _):
+            await control.transact(lambda: registry.save(replace(CLUSTER, region=ADMIN.region)))
+            calls = (registry.call(each, ADMIN) for each in (clone_request(), model.DeleteCluster(NAME)))
+            created, deleted = await asyncio.gather(*calls, return_exceptions=True)
         assert isinstance(created, dict)
         assert "still CREATING" in str(deleted)
 
@@ -108,24 +111,38 @@ def test_a_cluster_can_be_deleted_when_the_disk_is_full(tmp_path: Path, monkeypa
         return sum(path.stat().st_blocks * 512 for path in tmp_path.rglob("*"))
 
     async def delete() -> None:
-        settings = ServiceSettings(data_directory=str(tmp_path))
-        store = ClusterStore(settings)
-        await store.save(replace(CLUSTER, deletion_protection=True))
-        capacity, write = used_bytes(), clusters._write
+        async with one_host(ServiceSettings(data_directory=str(tmp_path))) as (control, registry, store):
+            protected = replace(CLUSTER, deletion_protection=True, region=ADMIN.region)
+            await control.transact(lambda: registry.save(protected))
+            await store.save(protected)
+            capacity, write_record, write_state = used_bytes(), clusters._write, State._write
 
-        def write_if_it_fits(directory: Path, cluster: Cluster, *, with_policy: bool) -> None:
-            if used_bytes() >= capacity:
-                raise OSError(errno.ENOSPC, "No space left on device")
-            write(directory, cluster, with_policy=with_policy)
+            def write_record_if_it_fits(directory: Path, cluster: Cluster, *, with_policy: bool) -> None:
+                if used_bytes() >= capacity:
+                    raise OSError(errno.ENOSPC, "No space left on device")
+                write_record(directory, cluster, with_policy=with_policy)
 
-        monkeypatch.setattr(clusters, "_write", write_if_it_fits)
-        operations = Operations(settings, store, Mock())
-        with pytest.raises(OSError, match="No space"):
-            await operations.call(model.UpdateCluster(NAME, recovery_period_in_days=2), ADMIN)
-        await operations.call(model.UpdateCluster(NAME, deletion_protection_enabled=False), ADMIN)
-        capacity = used_bytes()  # the running clusters have taken what was left
-        assert (await operations.call(model.DeleteCluster(NAME), ADMIN))["status"] == "DELETING"
-        await store.erase(NAME)
+            def write_state_if_it_fits(*arguments: Any) -> None:
+                if used_bytes() >= capacity:
+                    error = sqlite3.OperationalError("database or disk is full")
+                    error.sqlite_errorcode = sqlite3.SQLITE_FULL
+                    raise error
+                write_state(*arguments)
+
+            monkeypatch.setattr(clusters, "_write", write_record_if_it_fits)
+            monkeypatch.setattr(State, "_write", write_state_if_it_fits)
+            with pytest.raises(model.ApiError, match="disk is full"):
+                await registry.call(model.UpdateCluster(NAME, recovery_period_in_days=2), ADMIN)
+            with pytest.raises(OSError, match="No space"):
+                await store.save(protected)
+            assert not control.is_outdated  # the host goes on serving its clients
+
+            await registry.call(model.UpdateCluster(NAME, deletion_protection_enabled=False), ADMIN)
+            capacity = used_bytes()  # the running clusters have taken what was left
+            await store.save(CLUSTER)
+            capacity = used_bytes()
+            assert (await registry.call(model.DeleteCluster(NAME), ADMIN))["status"] == "DELETING"
+            await store.erase(NAME)
         assert used_bytes() >= clusters.RESERVE_BYTES
 
     asyncio.run(delete())
@@ -134,7 +151,7 @@ def test_a_cluster_can_be_deleted_when_the_disk_is_full(tmp_path: Path, monkeypa
 async def attack_router(directory: Path, attack: Any) -> None:
     """Call `attack(address)` in a thread, against a router whose only cluster is ready but takes no clients."""
     settings = ServiceSettings(data_directory=str(directory), wake_seconds_max=600)
-    store, files = ClusterStore(settings), _certificates(settings)
+    store, files = ClusterStore(settings), certificates_of(settings)
     await store.save(CLUSTER)
     channel, theirs = Channel.pair(PICKLE)
     channel.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1)
@@ -225,7 +242,7 @@ def test_unauthenticated_requests_cause_no_large_work(
         settings = ServiceSettings(data_directory=str(tmp_path))
         listening = socket.create_server(("127.0.0.1", 0))
         nodes = Mock(accounts=(store := ClusterStore(settings)).accounts)
-        async with serve_api(settings, Operations(settings, store, None), nodes, [listening], Mock()):
+        async with serve_api(settings, Operations(settings, store), nodes, [listening], Mock()):
             with contextlib.ExitStack() as evicted:
                 for _ in range(20):
                     evicted.enter_context(socket.create_connection(listening.getsockname())).sendall(head)

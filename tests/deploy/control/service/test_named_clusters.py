@@ -289,7 +289,7 @@ def test_passwords_with_isolated_accounts() -> None:
                 assert query(url, "TABLE t") == [(1,)]
                 with pytest.raises(psycopg.OperationalError, match="password authentication failed"):
                     query(url, "SELECT", password=urlsplit(old).password)
-            assert not (service.directory / "passwords.key").stat().st_mode & 0o077
+            assert not (service.directory / "fleet.key").stat().st_mode & 0o077
 
 
 @pytest.mark.release

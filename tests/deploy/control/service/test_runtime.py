@@ -30,7 +30,6 @@ from deploy.control.service import supervisor as supervision
 from deploy.control.service.clusters import Cluster, ClusterStore
 from deploy.control.service.fork_server import ForkServer
 from deploy.control.service.router import server_name
-from deploy.control.service.server import _certificates
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.wake_file import read_wake_time
 from deploy.server.admin.api import keep_awake
@@ -40,6 +39,7 @@ from frontend.errors import SqlError
 from loadtest import service as load
 from loadtest.service import ZONE, Service, wait_until
 from loadtest.target import foreign_environment
+from tests.deploy.control.service.aws import certificates_of
 from tests.frontend.http.webhook_receiver import Receiver
 from tests.tiers import FUZZ
 
@@ -292,7 +292,7 @@ def test_the_planner_keeps_its_statistics_during_sleep(service: Service) -> None
 def test_forked_workers_count_as_the_memory_of_their_cluster(tmp_path: Path) -> None:
     async def check(forks: ForkServer) -> None:
         settings = ServiceSettings(data_directory=str(tmp_path), cluster_settings={"slice_ms_max": 0})  # always fork
-        _certificates(settings)
+        certificates_of(settings)
         store = ClusterStore(settings)
         await store.save(Cluster(identifier="a", account="0" * 12))
         supervisor = supervision.Supervisor(settings, store, forks)
@@ -432,7 +432,7 @@ def test_limits_on_awake_clusters(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
 
     async def check(forks: ForkServer, **limits: float) -> None:
         settings = ServiceSettings(data_directory=str(tmp_path), wake_seconds_max=0.3, wakes_per_second_max=2, **limits)
-        _certificates(settings)
+        certificates_of(settings)
         store = ClusterStore(settings)
         for name in "ab":
             await store.save(Cluster(identifier=name, account="0" * 12))

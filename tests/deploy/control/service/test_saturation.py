@@ -27,7 +27,7 @@ import pytest
 from botocore import xform_name
 from botocore.exceptions import ClientError
 
-from deploy.control.service import server
+from deploy.control.fleet import server
 from deploy.control.service.client import ServiceError
 from deploy.control.service.model import ALL_OPERATIONS
 from deploy.server.backup.encryption import EncryptingTarget

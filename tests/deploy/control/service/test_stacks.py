@@ -20,7 +20,7 @@ from deploy.control.service.clusters import ClusterStore
 from deploy.control.service.model import ApiError
 from deploy.control.service.operations import Caller, Operations
 from deploy.control.service.settings import ServiceSettings
-from deploy.control.service.tables import LocalTables
+from tests.deploy.control.service.aws import MemoryTables
 
 ONE = "Resources: {A: {Type: AWS::DSQL::Cluster, Properties: {DeletionProtectionEnabled: no}}}\n"
 
@@ -90,8 +90,8 @@ def test_refusals(message: str) -> None:
 def test_another_host_continues(fault: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(runner, "TAKEOVER_SECONDS", 0.01)
     settings, stopped, resumed = ServiceSettings(data_directory=str(tmp_path)), asyncio.Event(), asyncio.Event()
-    store, tables = ClusterStore(settings), LocalTables(tmp_path)
-    operations = Operations(settings, store, None)
+    store, tables = ClusterStore(settings), MemoryTables()
+    operations = Operations(settings, store)
 
     async def faulty(*call: Any) -> object:
         if "dies" in fault:

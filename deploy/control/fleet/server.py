@@ -1,10 +1,12 @@
 """The composition root of `boreal serve`.
 
-    API port ────────▶ API ──▶ cluster records
+    API port ────────▶ API ──▶ control state ──▶ the records of this host's nodes
+    fleet port ──────▶ other hosts, and `boreal fleet` (`host`)
     PostgreSQL port ─▶ router ─┬─▶ supervisor ──▶ fork server ──fork──▶ one process for each cluster that is awake
     service.sock ─▶ commands ──┘
 
-The service holds the lock on its directory. It keeps no state that is not on disk, so it can be killed at any time.
+One host is a fleet of one (`first_host`). The service holds the lock on its directory. It keeps no state that is not
+on disk, so it can be killed at any time.
 """
 
 from __future__ import annotations
@@ -19,40 +21,37 @@ import socket
 from collections.abc import Awaitable, Callable, Collection, Coroutine
 from functools import partial
 from pathlib import Path
-from typing import Any, Protocol
+from typing import Any, NamedTuple
 
 import msgspec
 import sdnotify
 
+from deploy.control.fleet.first_host import ensure_fleet
+from deploy.control.fleet.host import FleetHost
 from deploy.control.service import administration
-from deploy.control.service.administration import Administration, Override
+from deploy.control.service.administration import Administration
 from deploy.control.service.api import AwsService, Calls, serve_api
-from deploy.control.service.audit import AuditLog, Replication
+from deploy.control.service.audit import AuditLog
 from deploy.control.service.backup_api import backup_service
-from deploy.control.service.backups import BackupScope, SingleScope
+from deploy.control.service.backups import BackupScope
 from deploy.control.service.cloudformation.api import CloudFormation
 from deploy.control.service.cloudformation.runner import Runner
 from deploy.control.service.cloudtrail import cloudtrail
 from deploy.control.service.clusters import ClusterStore
 from deploy.control.service.fork_server import ForkServer
-from deploy.control.service.host_clock import HostClock
 from deploy.control.service.isolation import public_environment
 from deploy.control.service.lifecycle import Lifecycle
 from deploy.control.service.maintenance import Maintenance
 from deploy.control.service.metering import Metering
 from deploy.control.service.metrics import ServiceMetrics
 from deploy.control.service.model import BILL_OPERATIONS
-from deploy.control.service.monitor import Monitor
-from deploy.control.service.named_clusters import SingleHost
-from deploy.control.service.operations import Operations, Records
-from deploy.control.service.restores import Adopter, serve_restore
+from deploy.control.service.restores import serve_restore
 from deploy.control.service.router import Router
 from deploy.control.service.server_certificates import ServerCertificates
 from deploy.control.service.settings import ADDRESSES_NAME, Addresses, ServiceSettings
 from deploy.control.service.stream_host import StreamHost
 from deploy.control.service.sts import Sts
-from deploy.control.service.supervisor import Destinations, Supervisor
-from deploy.control.service.tables import LocalTables, Tables
+from deploy.control.service.supervisor import Supervisor
 from deploy.server import logs
 from deploy.server.admin.api import SERVICE_SOCKET_NAME
 from deploy.server.certificates import LocalTls, derive_secret, ensure_local_tls
@@ -67,40 +66,16 @@ from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT, AccessKeys
 from journal import process_time, system
 from journal.durable_files import replace_file
 from journal.errors import BorealError
-from journal.runtime.host import SystemClock
 
 logger = logging.getLogger(__name__)
 
 RENEWAL_CHECK_SECONDS = 86_400.0
 
 
-class Fleet(Adopter, Protocol):
-    """A host's part in a fleet (`deploy.control.fleet.host`). It calls `on_certificates` for new regions or CAs."""
-
-    calls: Calls
-    clock: HostClock
-    tables: Tables
-    records: Records
-    guard: Callable[[AwsService], AwsService]
-    audit_replication: Replication
-    backup_scope: BackupScope
-    metering: Metering
-    override: Override
-    destinations: Destinations
-    monitor: Monitor
-    on_certificates: Callable[[], None]
-
-    async def join(self) -> None:
-        """Wait until the host can serve clients."""
-
-    async def leave(self) -> None:
-        """Tell the other hosts that this one is stopping, and let them take over."""
-
-    async def close(self) -> None:
-        """End all work, after the clusters have stopped."""
-
-
-FleetFactory = Callable[[ServiceSettings, ClusterStore, Supervisor, Lifecycle, Maintenance, list[socket.socket]], Fleet]
+class _Sockets(NamedTuple):
+    pg: list[socket.socket]
+    api: list[socket.socket]
+    fleet: list[socket.socket]
 
 
 def prepare_directory(settings: ServiceSettings) -> None:
@@ -119,7 +94,7 @@ def run_service(
     announce: Callable[[str], None],
     *,
     shows_secret: bool,
-    fleet_of: FleetFactory | None = None,
+    host_count: int = 0,
     is_preloaded: bool = False,
 ) -> None:
     """Run the service in this process until SIGTERM or SIGINT, and then drain it.
@@ -127,20 +102,18 @@ def run_service(
     Args:
         announce: Receives the start-up message once clients can connect.
         shows_secret: Include the secret of the access key in that message.
-        fleet_of: Makes the service a host of a fleet.
+        host_count: See `FleetHost`.
         is_preloaded: See `ForkServer`.
 
     Raises:
         BorealError, OSError: The service cannot start; for example, its directory or a port is in use.
     """
-    if fleet_of is None and (settings.fleet_seeds or settings.fleet_key_file.exists()):
-        raise ConfigError(f"{settings.directory} belongs to a fleet: set fleet_host, or start it with its --regions")
     prepare_directory(settings)
     system.raise_file_limit()
     logs.configure(settings.log_level, settings.log_format, is_shared=True)
     environment = public_environment() if settings.isolate_accounts else None
     with lock(settings.directory), contextlib.closing(ForkServer(environment, is_preloaded=is_preloaded)) as forks:
-        asyncio.run(_serve(settings, forks, fleet_of, announce, shows_secret=shows_secret))
+        asyncio.run(_serve(settings, forks, announce, shows_secret=shows_secret, host_count=host_count))
 
 
 def _signal_events(loop: asyncio.AbstractEventLoop) -> tuple[asyncio.Event, asyncio.Event]:
@@ -151,22 +124,15 @@ def _signal_events(loop: asyncio.AbstractEventLoop) -> tuple[asyncio.Event, asyn
     return stop, reload
 
 
-def _adopt_clock(settings: ServiceSettings, fleet: Fleet | None, closing: contextlib.AsyncExitStack) -> HostClock:
-    """Give this process its trusted time, before anything is dated or deleted."""
-    clock = fleet.clock if fleet else HostClock(settings.directory, SystemClock())
-    clock.adjust()
-    closing.enter_context(process_time.adopt(clock))
-    return clock
-
-
 async def _serve(
     settings: ServiceSettings,
     forks: ForkServer,
-    fleet_of: FleetFactory | None,
     announce: Callable[[str], None],
     *,
     shows_secret: bool,
+    host_count: int,
 ) -> None:
+    """Start the parts of the service, wait for a signal or a failure, and stop them in the reverse order."""
     loop, notifier = asyncio.get_running_loop(), sdnotify.SystemdNotifier()
     stop, reload = _signal_events(loop)
     async with contextlib.AsyncExitStack() as closing:
@@ -176,72 +142,65 @@ async def _serve(
             closing.callback(task.cancel)
             return task
 
-        pg_sockets = await _listen("pg_port", settings.pg_host, settings.pg_port, closing)
-        api_sockets = await _listen("api_port", settings.api_host, settings.api_port, closing)
-        settings = msgspec.structs.replace(
-            settings, pg_port=pg_sockets[0].getsockname()[1], api_port=api_sockets[0].getsockname()[1]
-        )
+        # The fork server is still importing, so the work on the disk comes before the wait for it.
+        settings, sockets = await _open_ports(settings, closing)
+        await ensure_fleet(settings)
         files = _certificates(settings)
         store = ClusterStore(settings)
         _isolate(settings, store, closing)
         await forks.loaded()
+
         supervisor = Supervisor(settings, store, forks)
-        lifecycle, fleet = Lifecycle(settings, store, supervisor, StreamHost(settings, store, supervisor)), None
+        lifecycle = Lifecycle(settings, store, supervisor, StreamHost(settings, store, supervisor))
         maintenance = Maintenance(settings, store, supervisor)
-        if fleet_of is not None:
-            fleet_sockets = await _listen("fleet_port", settings.fleet_host, settings.fleet_port, closing)
-            fleet = fleet_of(settings, store, supervisor, lifecycle, maintenance, fleet_sockets)
-            closing.push_async_callback(fleet.close)
-        clock = _adopt_clock(settings, fleet, closing)
-        tables = fleet.tables if fleet else LocalTables(settings.directory)
-        metering = fleet.metering if fleet else Metering(settings, store, supervisor, lifecycle, tables)
+        fleet = FleetHost(settings, store, supervisor, lifecycle, maintenance, sockets.fleet, host_count)
+        closing.push_async_callback(fleet.close)
+        supervisor.destinations = fleet.destinations
+        calls, metering = fleet.calls, fleet.metering
+
+        # The process needs its trusted time before anything is dated or deleted.
+        fleet.clock.adjust()
+        closing.enter_context(process_time.adopt(fleet.clock))
         closing.push_async_callback(metering.ledger.close)
-        monitor = fleet.monitor if fleet else Monitor(store, supervisor, maintenance)
-        operations = Operations(settings, store, lifecycle)
-        calls = fleet.calls if fleet else SingleHost(settings, store, operations, supervisor, monitor)
-        override = (fleet or operations).override
-        operator = Administration(settings, store, tables, metering, maintenance, override, clock)
-        destinations = supervisor.destinations = fleet.destinations if fleet is not None else supervisor
-        router = Router(settings, destinations, ServerCertificates(settings, files))
+
         # The router outlives the clusters, so that clients are told why they are refused during the drain.
-        joined = spawn(fleet.join() if fleet is not None else asyncio.sleep(0))
+        router = Router(settings, fleet.destinations, ServerCertificates(settings, files))
+        joined = spawn(fleet.join())
 
         async def route() -> None:
             await joined
-            await router.run(pg_sockets)
+            await router.run(sockets.pg)
 
-        tasks = [spawn(work) for work in (route(), stop.wait(), metering.run(), metering.ledger.run(), clock.run())]
+        tasks = list(map(spawn, (route(), stop.wait(), metering.run(), metering.ledger.run(), fleet.clock.run())))
         spawn(keep_watchdog(notifier))
         closing.push_async_callback(supervisor.close)
         closing.push_async_callback(lifecycle.stop)
         for cluster in store.all():  # resumes interrupted clones and deletions
             lifecycle.follow(None, cluster)
-        if fleet is not None:
-            closing.push_async_callback(fleet.leave)
-            await asyncio.wait([joined, *tasks], return_when=asyncio.FIRST_COMPLETED)
-            if stop.is_set():
-                return
-            joined.result()
-            fleet.on_certificates = reload.set
-            reload.set()
-        path = closing.enter_context(system.short_path(settings.directory / SERVICE_SOCKET_NAME))
-        command = partial(_serve_command, supervisor, operator, partial(serve_restore, settings, store, fleet))
-        closing.callback((await asyncio.start_unix_server(command, path)).close)
-        closing.callback(Path(path).unlink, missing_ok=True)
-        audit = AuditLog(settings.directory, settings.audit_bytes_max, fleet.audit_replication if fleet else None)
-        stacks = Runner(settings, calls, fleet.records if fleet else store, tables, audit)
+
+        # No request is served until the host knows the revocations that it has missed.
+        closing.push_async_callback(fleet.leave)
+        await asyncio.wait([joined, *tasks], return_when=asyncio.FIRST_COMPLETED)
+        if stop.is_set():
+            return
+        joined.result()
+        fleet.on_certificates = reload.set
+        reload.set()
+
+        await _serve_commands(settings, store, supervisor, fleet, closing)
+        audit = AuditLog(settings.directory, settings.audit_bytes_max, fleet.audit_replication)
+        stacks = Runner(settings, calls, fleet.records, fleet.tables, audit)
         metrics = ServiceMetrics(
-            settings, store, supervisor, monitor, metering, lambda: router.certificates.expiry_times
+            settings, store, supervisor, fleet.monitor, metering, lambda: router.certificates.expiry_times
         )
-        scope = fleet.backup_scope if fleet else SingleScope(store, lifecycle, tables)
-        services = [fleet.guard(each) if fleet else each for each in _aws_services(stacks, scope, metering)]
+        services = list(map(fleet.guard, _aws_services(stacks, fleet.backup_scope, metering)))
+        tls = router.certificates.local
         api = await closing.enter_async_context(
-            serve_api(
-                settings, calls, destinations, api_sockets, router.certificates.local, metrics.routes, services, audit
-            )
+            serve_api(settings, calls, fleet.destinations, sockets.api, tls, metrics.routes, services, audit)
         )
         tasks.append(spawn(_renew(settings, calls, reload, router, supervisor, api)))
-        tasks += [spawn(maintenance.run(scope, metering.backups)), spawn(stacks.run())]
+        tasks += [spawn(maintenance.run(fleet.backup_scope, metering.backups)), spawn(stacks.run())]
+
         message = _publish(settings, files, shows_secret=shows_secret, is_multi_region=len(calls.regions) > 2)
         closing.callback((settings.directory / ADDRESSES_NAME).unlink, missing_ok=True)
         notifier.notify("READY=1")
@@ -249,6 +208,36 @@ async def _serve(
         ended, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
         notifier.notify("STOPPING=1")
         ended.pop().result()  # raises the error of a task that has failed
+
+
+async def _open_ports(
+    settings: ServiceSettings, closing: contextlib.AsyncExitStack
+) -> tuple[ServiceSettings, _Sockets]:
+    """Listen on all ports, and return the settings with those that the kernel has chosen. Raise ConfigError."""
+    # No other host needs to know the port of one without an address, so several such services fit on one machine.
+    fleet_port = settings.fleet_port if settings.fleet_host else 0
+    sockets = _Sockets(
+        await _listen("pg_port", settings.pg_host, settings.pg_port, closing),
+        await _listen("api_port", settings.api_host, settings.api_port, closing),
+        await _listen("fleet_port", settings.fleet_address, fleet_port, closing),
+    )
+    pg_port, api_port, fleet_port = (each[0].getsockname()[1] for each in sockets)
+    return msgspec.structs.replace(settings, pg_port=pg_port, api_port=api_port, fleet_port=fleet_port), sockets
+
+
+async def _serve_commands(
+    settings: ServiceSettings,
+    store: ClusterStore,
+    supervisor: Supervisor,
+    fleet: FleetHost,
+    closing: contextlib.AsyncExitStack,
+) -> None:
+    """Listen on the Unix socket for the commands on this host."""
+    operator = Administration(settings, store, fleet.tables, fleet.metering, fleet.override)
+    command = partial(_serve_command, supervisor, operator, partial(serve_restore, settings, store, fleet))
+    path = closing.enter_context(system.short_path(settings.directory / SERVICE_SOCKET_NAME))
+    closing.callback((await asyncio.start_unix_server(command, path)).close)
+    closing.callback(Path(path).unlink, missing_ok=True)
 
 
 def _isolate(settings: ServiceSettings, store: ClusterStore, closing: contextlib.AsyncExitStack) -> None:
@@ -281,28 +270,19 @@ async def _listen(setting: str, host: str, port: int, closing: contextlib.AsyncE
         raise refusal from error
 
 
-def _api_name(settings: ServiceSettings) -> str:
-    """Return the host in the API's URL. A wildcard address has no name of its own, so it gets one in the zone."""
-    is_unnamed = settings.api_host in ("", "0.0.0.0", "::") or (settings.fleet_host and settings.api_uses_tls)
-    return f"api.{settings.zone}" if is_unnamed else settings.api_host
-
-
-def api_url(settings: ServiceSettings) -> str:
-    """Return the URL of the API and the console."""
-    name, scheme = _api_name(settings), "https" if settings.api_uses_tls else "http"
-    return f"{scheme}://{f'[{name}]' if ':' in name else name}:{settings.api_port}"
-
-
 def _certificates(settings: ServiceSettings, regions: Collection[str] = ()) -> LocalTls:
-    """Create or renew the server certificate. A change of its names replaces the CA, so it has as few as possible."""
-    if settings.fleet_host:  # all hosts have the same CA, for the whole domain
-        names = [f"*.dsql.{region}.{settings.domain}" for region in {settings.region, *regions}]
-        keys = settings.read_fleet_key()
-        shared = [derive_secret(key, "clients") for key in (keys.signing, *keys.trusted)], settings.domain
-        return ensure_local_tls(settings.tls_directory, names, shared)
-    name = _api_name(settings)
-    has_own_name = settings.api_uses_tls and name.partition(".")[2] != settings.zone
-    return ensure_local_tls(settings.tls_directory, [f"*.{settings.zone}", *([name] if has_own_name else [])])
+    """Create or renew the server certificate. The CA follows from the fleet's key, so all hosts have the same one."""
+    keys = settings.read_fleet_key()
+    secrets = [derive_secret(key, "clients") for key in (keys.signing, *keys.trusted)]
+    names = [f"*.dsql.{region}.{settings.domain}" for region in {settings.region, *regions}]
+    if settings.fleet_host:
+        return ensure_local_tls(settings.tls_directory, names, (secrets, settings.domain))
+
+    # Without other regions to come, the CA vouches only for this host's names, which may lie outside the domain.
+    if settings.api_uses_tls and settings.api_name.partition(".")[2] != settings.zone:
+        names.append(settings.api_name)
+    # The clients of a service of 0.2.0 trust a random CA, which lasts until a rotation ends the first key.
+    return ensure_local_tls(settings.tls_directory, names, (secrets, ""), keeps_authority=keys.signing == keys.all[0])
 
 
 async def _renew(
@@ -358,7 +338,7 @@ def _publish(settings: ServiceSettings, files: LocalTls, *, shows_secret: bool, 
     variables = client_variables(
         key=key, region=settings.region, host=settings.pg_host, port=settings.pg_port, tls=files
     )
-    url = api_url(settings)
+    url = settings.api_url
     variables |= dict.fromkeys(ENDPOINT_VARIABLES, url) | {"CLUSTER_ZONE": settings.zone}
     if settings.api_uses_tls:
         variables["AWS_CA_BUNDLE"] = str(files.bundle_file)
