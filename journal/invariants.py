@@ -31,7 +31,11 @@ _waiting: list[tuple[type, str, _CheckedMethod]] = []
 
 def checked_by(check: Callable[..., Check]) -> Callable[[_Method], _Method]:
     """Attach a check to a plain method: not a coroutine, a generator or a property. The check must change nothing."""
-    return lambda method: cast(_Method, _CheckedMethod(method, check))
+
+    def decorate(method: _Method) -> _Method:
+        return cast(_Method, _CheckedMethod(method, check))
+
+    return decorate
 
 
 def enable() -> None:
@@ -51,6 +55,7 @@ class _CheckedMethod:
         self._check = check
 
     def __set_name__(self, owner: type, name: str) -> None:
+        """Put the function in place of this object. Python calls this when it has created the class."""
         if _is_enabled:
             setattr(owner, name, self.with_check())
         else:

@@ -27,10 +27,12 @@ def retrying(propose: Propose) -> Propose:
     """
 
     def propose_with_retry(proposal: Proposal, callback: Callback) -> None:
-        deadline = 0.0
+        deadline = 0.0  # Set at the first refusal, so that a successful commit never reads the clock.
 
         def answer(verdict: Verdict) -> None:
             nonlocal deadline
+
+            # Only this verdict proves that the proposal is not in the log. After the deadline it is passed on too.
             if verdict.outcome is Outcome.NOT_LEADER:
                 loop = asyncio.get_running_loop()
                 deadline = deadline or loop.time() + LEADER_SECONDS_MAX

@@ -19,6 +19,9 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable
+from itertools import pairwise
+
+from journal.invariants import Check, checked_by
 
 PROMISES_MAX = 1024
 
@@ -32,22 +35,36 @@ class ClosedTimestamp:
 
     def __init__(self, applied: Callable[[], int]) -> None:
         self._applied = applied
-        self._promises: deque[tuple[int, int]] = deque()
+        self._promises: deque[tuple[int, int]] = deque()  # (index, timestamp), with increasing timestamps
         self.closed_us = 0
 
+    def _check_promised(self, index: int, closed_us: int) -> Check:
+        before_us = self.closed_us
+        yield
+        assert self.closed_us >= before_us, "the closed timestamp only advances"
+        assert self.closed_us == before_us or index <= self._applied(), "a promise holds only once its entry is applied"
+        assert all(earlier < later for (_, earlier), (_, later) in pairwise(self._promises))
+
+    @checked_by(_check_promised)
     def promised(self, index: int, closed_us: int) -> None:
         """Record the leader's promise that no event after Raft entry `index` has a commit timestamp <= `closed_us`."""
         if closed_us <= self.closed_us:
             return
+
+        # A promise for an applied entry holds now. Pending ones are dropped, which at worst delays the next advance.
         promises = self._promises
         if index <= self._applied():
             self.closed_us = closed_us
             promises.clear()
             return
-        if promises and promises[-1][1] >= closed_us:
-            return
-        if promises and promises[-1][0] == index:
-            promises.pop()
+
+        # Otherwise it waits for its entry. Heartbeats repeat an index, and only the latest promise for it is kept.
+        if promises:
+            last_index, last_closed_us = promises[-1]
+            if last_closed_us >= closed_us:
+                return
+            if last_index == index:
+                promises.pop()
         promises.append((index, closed_us))
         if len(promises) > PROMISES_MAX:
             # Drop every second promise. The closed timestamp then advances in larger steps.
@@ -59,5 +76,8 @@ class ClosedTimestamp:
         if not promises:
             return
         applied = self._applied()
+
+        # A promise takes effect with its entry, because the events up to that entry may lie below its timestamp.
         while promises and promises[0][0] <= applied:
-            self.closed_us = max(self.closed_us, promises.popleft()[1])
+            _, closed_us = promises.popleft()
+            self.closed_us = max(self.closed_us, closed_us)

@@ -90,9 +90,10 @@ class FleetMonitor(Monitor):
                 self._reports = {host: report for host, report in zip(hosts, reports, strict=True) if report}
                 self._surveyed_at = time.monotonic()
         clusters = [each | self._cluster(each["identifier"], is_operator) for each in listing["clusters"]]
+        system = self._state.placements.get(SYSTEM)
         fleet = {
             "regions": [self._region(each, is_operator) for each in listing["regions"]],
-            "hasQuorum": self._health(self._state.placements[SYSTEM]) != "unavailable",
+            "hasQuorum": system is None or self._health(system) != "unavailable",
             "problems": self._problems() if is_operator else [],
         }
         return listing | {"clusters": clusters, "fleet": fleet}
@@ -102,7 +103,8 @@ class FleetMonitor(Monitor):
         links = self._links
         if links.present[links.name].is_outdated:
             return "this host cannot store changes"
-        if links.is_removed or not any(map(links.has_quorum, self._state.placements.values())):
+        has_quorum = self._state.is_alone or any(map(links.has_quorum, self._state.placements.values()))
+        if links.is_removed or not has_quorum:
             return "this host reaches no cluster's quorum"
         return ""
 
@@ -164,9 +166,13 @@ class FleetMonitor(Monitor):
         hosts = sorted((each for each in self._state.hosts.values() if each.region == region), key=lambda it: it.zone)
         up = [each.name for each in hosts if self._links.is_up(each.name)]
         reports = [self._reports[each] for each in up if each in self._reports]
+        if not up:
+            state = "unreachable"
+        else:
+            state = "degraded" if len(reports) < len(hosts) else "up"
         return {
             "name": region,
-            "state": "unreachable" if not up else "degraded" if len(reports) < len(hosts) else "up",
+            "state": state,
             "consoleUrl": reports[0].console_url if reports else "",
             "roundTripsMs": reports[0].round_trips_ms if reports else {},
             "hosts": list(map(self._host, hosts)) if is_operator else [],
@@ -221,4 +227,6 @@ class FleetMonitor(Monitor):
             for node in voters
         )
         is_degraded = count < len(placement.slots) or lacks_replicas(placement, self._links.is_up, self._loads.of)
-        return "unavailable" if 2 * count <= len(voters) else "degraded" if is_degraded else "healthy"
+        if 2 * count <= len(voters):
+            return "unavailable"
+        return "degraded" if is_degraded else "healthy"

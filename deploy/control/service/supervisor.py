@@ -239,7 +239,7 @@ class Supervisor:
         return cluster is not None and cluster.process is not None and not cluster.process.is_paused
 
     def loads(self) -> dict[str, NodeLoad]:
-        """Return the latest reports of the SQL nodes that have peers and are running, by identifier."""
+        """Return the latest reports of the SQL nodes that are running, by identifier."""
         late_at = time.monotonic() + SILENT_SECONDS_MAX - LATE_SECONDS
         return {
             identifier: process.load if process.kill_at > late_at else replace(process.load, is_ready=False)
@@ -591,7 +591,9 @@ class Supervisor:
         start = replace(start, applied_by=self.applied_by(record), peers=tuple(peers), limits=self.limits(record))
         start = replace(start, size_bytes=self.accounts.size(record.journal_key).size_bytes)
         node = config.node
-        key_numbers = (node.node_id if node.members else number,) if node.is_member else LEASED_NODES
+        key_numbers: Container[int] = LEASED_NODES
+        if node.is_member:
+            key_numbers = (node.node_id if node.members else number,)
         try:
             if (isolation := self._store.isolation) is not None:
                 config = isolation.node_config(

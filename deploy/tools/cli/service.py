@@ -496,7 +496,10 @@ def _summary(found: Response) -> dict[str, str]:
     from rich.filesize import decimal
 
     down = [each["region"] for each in found["regions"] if not each["isAvailable"]]
-    state = f"unavailable in {', '.join(down)}" if down else "awake" if found["isAwake"] else "asleep"
+    if down:
+        state = f"unavailable in {', '.join(down)}"
+    else:
+        state = "awake" if found["isAwake"] else "asleep"
     return {
         "name": found["name"] or "-",
         "regions": ", ".join(each["region"] for each in found["regions"]),
@@ -585,7 +588,7 @@ def branch_named(client: ServiceClient, at: str | None, **parameters: Any) -> Re
 
 @_named("list", _show_table)
 def list_named(client: ServiceClient) -> Response:
-    """List your account's clusters in all regions. Only a fleet's clusters that are awake report a size."""
+    """List your account's clusters in all regions. Only those that are awake report a size."""
     return {"clusters": sorted(client.clusters(), key=lambda each: each["name"])}
 
 

@@ -35,6 +35,7 @@ from frontend.sql.binder.sorting import default_sort_key, make_sort_key, unique_
 from frontend.sql.binder.statement import Query, StatementBinding, reference
 from frontend.sql.binder.targets import Target, bind_targets, resolve_unknown_targets
 from frontend.sql.binder.volatile_calls import (
+    drop_grouped_sets,
     drop_replaced_calls,
     is_alike,
     keep_literals,
@@ -259,7 +260,7 @@ class SelectBody(Body):
         """Bind the DISTINCT ON expressions. For a plain DISTINCT, check its rules and return []."""
         query = self.query
         assert self.node.distinct is not None
-        if not self.node.distinct:
+        if not self.node.distinct:  # Plain DISTINCT compares all output columns, and can sort by nothing else.
             self.resolve_unknowns()
             for target in self.targets:
                 require_equality(query.binding, target.expression.type, target.position)
@@ -271,6 +272,8 @@ class SelectBody(Body):
                         position=item.key.expression.position,
                     )
             return []
+
+        # Bind the expressions without repeats. One that ORDER BY also has must be the very same, to share its column.
         found: list[tuple[int | None, logical.Expression]] = []
         places: list[int] = []
         for node in self.node.distinct:
@@ -282,6 +285,8 @@ class SelectBody(Body):
             if not any(value == known for _, known in found):
                 found.append((place, value))
                 places.append(node.position)
+
+        # They must lead ORDER BY, in any order. ORDER BY may omit some only if it has no other key (`skipped`).
         wanted = [value for _, value in found]
         matched: list[logical.Expression] = []
         skipped: logical.Expression | None = None
@@ -467,6 +472,8 @@ class SelectBody(Body):
         used = (tuple(grouping.keys), tuple([call for call, _ in query.aggregates]))
         plan, query.set_returning = sets_below(plan, query, used)
         grouping.require_grouped([column.id for call, column in before if (call, column) not in query.set_returning])
+        if query.first_alike:
+            drop_grouped_sets(query, self.keys)
         shown = {place: grouping.columns[key] for place, key in self.target_keys.items()}
         for place, target in enumerate(self.targets):
             if place in shown:

@@ -235,10 +235,12 @@ def first_row(result: Result) -> Record:
 
 def require_one_row(result: Result, is_strict: bool, is_dynamic: bool, detail: str | None) -> None:
     """Raise P0003 if a statement has returned several rows, and with `is_strict` P0002 if it has returned none."""
+    if result.record is None:
+        return  # `first_row` reports that.
     if result.processed > 1:
         hint = None if is_dynamic else "Make sure the query returns a single row, or use LIMIT 1."
         raise SqlError("P0003", "query returned more than one row", detail=detail, hint=hint)
-    if is_strict and not result.processed and result.record is not None:
+    if is_strict and not result.processed:
         raise SqlError("P0002", "query returned no rows", detail=detail)
 
 
@@ -286,7 +288,7 @@ class Dynamic:
         namespace = tree.Namespace(None, "")
         for variable in variables:
             namespace = tree.Namespace(namespace, variable.name, variable)
-        layout = self._layout._replace(columns=using_columns(arguments))
+        layout = self._layout._replace(columns=using_columns(arguments), versions=frozenset())
         try:
             statements = session.parse(text)
         except SqlError as error:  # The position refers to the dynamic text, not to the client's query.
@@ -320,6 +322,10 @@ class Dynamic:
         for query in self.queries(session, text, arguments):
             if isinstance(query.node, ast.Transaction):
                 raise SqlError("0A000", "EXECUTE of transaction commands is not implemented")
+            # A loop reports instead that the statement returns no rows.
+            if isinstance(query.node, ast.CreateTable) and query.node.is_select_into and self._rows_max != ON_DEMAND:
+                hint = "You might want to use EXECUTE ... INTO or EXECUTE CREATE TABLE ... AS instead."
+                raise SqlError("0A000", "EXECUTE of SELECT ... INTO is not implemented", hint=hint)
             result = query.run(session, values) if query.is_planned else session.atomically(query, values)
         return result
 

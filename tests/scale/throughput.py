@@ -8,7 +8,6 @@ table, so nearly every read goes to a storage node.
 from __future__ import annotations
 
 import os
-import re
 import statistics
 import subprocess
 import time
@@ -20,17 +19,16 @@ import psycopg
 
 from loadtest.cpu_time import cpu_time_seconds
 from loadtest.postgresql import client
-from loadtest.scale.cluster import Cluster, Node, cluster
-from loadtest.scale.quotas import limited
+from loadtest.processes import PROGRESS, WARM_UP_SECONDS
+from loadtest.quotas import limited
+from tests.scale.cluster import Cluster, Node, cluster
 
 SCALE = 2
-WARM_UP_SECONDS = 6
 SCRIPTS = {"reads": "select-only", "writes": "simple-update"}
 ROLES = ("gateways", "storage nodes", "leader", "other members")
 
 _COMMON = {"range_bytes_max": str(2 << 20), "busy_poll_us": "0"}  # polling would use up the quota
 _GATEWAY = {"roles": "frontend", "cache_bytes": str(1 << 20), **_COMMON}
-PROGRESS = re.compile(r"progress: ([\d.]+) s, ([\d.]+) tps")
 _TOTALS = "SELECT (SELECT sum(abalance) FROM pgbench_accounts) = (SELECT sum(delta) FROM pgbench_history)"
 
 
@@ -77,6 +75,8 @@ def measure(nodes: Cluster, script: str, quota: float, clients: int, seconds: in
     roles = {name: _role(name, node) for name, node in nodes.items()}
     options = ["-n", "-b", script, "-M", "prepared", "-c", str(clients), "-T", str(WARM_UP_SECONDS + seconds + 1)]
     command = [client("pgbench"), *options, "-P", "1", "--progress-timestamp"]
+
+    # pgbench runs a second longer than the measurement, so that the load is steady from its start to its end.
     with ExitStack() as stack:
         stack.enter_context(limited({node.pid: quota for node in nodes.values()}))
         runs = [
@@ -91,10 +91,13 @@ def measure(nodes: Cluster, script: str, quota: float, clients: int, seconds: in
         time.sleep(seconds)
         ended, after = time.time(), {name: cpu_time_seconds(node.pid) for name, node in nodes.items()}
         outputs = [each.communicate()[0] for each in runs]
+
     nodes.check()
     for each, output in zip(runs, outputs, strict=True):
         if each.returncode or "number of failed transactions: 0 " not in output:
             raise SystemExit(f"pgbench has failed:\n{output}")
+
+    # Each progress line covers the second before its timestamp, and counts if the middle of that second was measured.
     rate = sum(
         statistics.mean(float(tps) for at, tps in PROGRESS.findall(output) if began < float(at) - 0.5 < ended)
         for output in outputs
