@@ -58,7 +58,7 @@ LEADER = "leader"
 _ROOT = Path(__file__).resolve().parents[1]
 _STATE = "cluster.json"
 _FULL_ROLES = ("journal", "storage", "frontend")
-_FOLLOWER_ROLES = ("storage", "frontend")
+_NON_VOTER_ROLES = ("storage", "frontend")
 _NODES_MAX = 99
 """With more nodes, the three series of ports would overlap."""
 _NO_LEADER = "the cluster currently has no leader, which needs a majority of the nodes"
@@ -81,7 +81,7 @@ class NodePlace(msgspec.Struct, frozen=True):
     founder: bool = True
     """True for a founding member, False for a node that was added later."""
     is_new: bool = False
-    """True for a follower that `LocalCluster.add_followers` has yet to add to the cluster."""
+    """True for a non-voting replica that `LocalCluster.add_non_voters` has yet to add to the cluster."""
 
     @property
     def kind(self) -> str:
@@ -173,7 +173,7 @@ class LocalCluster:
 
         Args:
             nodes_per_region: The number of SQL nodes in each region, except that of the witness. Nodes 1 to `regions`
-                are the voters. The others are non-voting replicas, which `add_followers` adds to the cluster.
+                are the voters. The others are non-voting replicas, which `add_non_voters` adds to the cluster.
             gateways, storage_nodes: The number of stateless gateways (g1, g2, …) and of storage nodes (s1, s2, …) in
                 each region, except that of the witness. With storage nodes, the voters have no tables.
             witness: Whether the last region has only a witness.
@@ -192,8 +192,8 @@ class LocalCluster:
             (f"n{region}", region, voter_roles if region in full_regions else ("journal",))
             for region in range(1, regions + 1)
         ]
-        followers = enumerate([*full_regions] * (nodes_per_region - 1), regions + 1)
-        wanted += [(f"n{number}", region, _FOLLOWER_ROLES) for number, region in followers]
+        non_voters = enumerate([*full_regions] * (nodes_per_region - 1), regions + 1)
+        wanted += [(f"n{number}", region, _NON_VOTER_ROLES) for number, region in non_voters]
         for letter, count, role in (("g", gateways, "frontend"), ("s", storage_nodes, "storage")):
             places = enumerate(sorted([*full_regions] * count), 1)
             wanted += [(f"{letter}{number}", region, (role,)) for number, region in places]
@@ -207,7 +207,7 @@ class LocalCluster:
                 *ports,
                 roles,
                 place < regions,
-                roles == _FOLLOWER_ROLES,
+                roles == _NON_VOTER_ROLES,
             )
             for place, ((name, region, roles), ports) in enumerate(
                 zip(wanted, _ports(len(wanted), base_port), strict=True)
@@ -407,8 +407,8 @@ class LocalCluster:
 
     # ---- membership --------------------------------------------------------------------------------------------------
 
-    def add_followers(self) -> None:
-        """Add the followers of a new cluster to its members. The voters must have been started.
+    def add_non_voters(self) -> None:
+        """Add the non-voting replicas of a new cluster to its members. The voters must have been started.
 
         Raises:
             ClusterError, ControlError: A voter is not ready in time, or the leader rejects the change.
@@ -438,7 +438,7 @@ class LocalCluster:
             ClusterError, ControlError: There is no leader, or the leader rejects the change.
         """
         leader = self.node(self._elected())  # without a leader, the node would be recorded but never added
-        roles = leader.roles if vote or not leader.runs_sql else _FOLLOWER_ROLES
+        roles = leader.roles if vote or not leader.runs_sql else _NON_VOTER_ROLES
         place = self._add_place(name, f"region-{len(self.nodes) + 1}", roles)
         self.send_admin_request(MemberOrder("add", name, HOST, place.peer_port))
         self.start(name)

@@ -87,7 +87,7 @@ class Regions(NamedTuple):
 
 KINDS: dict[str, dict[str, Any]] = {
     "leader": {},
-    "follower": {"nodes_per_region": 2},
+    "non-voting replica": {"nodes_per_region": 2},
     "gateway": {"gateways": 1, "storage_nodes": 1},
     "three full regions": {"witness": False},
     "switched off": {"settings": {"optimizations_off": '["waits_by_key"]'}},
@@ -105,7 +105,7 @@ def regions(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
         for node in cluster.nodes:
             cluster.start(node.name)
         cluster.wait_until_ready(["n1", "n2", "n3"])
-        cluster.add_followers()
+        cluster.add_non_voters()
         cluster.wait_until_ready([node.name for node in cluster.nodes])
         while cluster.leader() != "n1":
             time.sleep(0.1)

@@ -483,7 +483,7 @@ def test_a_local_cluster_with_two_nodes_per_region(tmp_path: Path) -> None:
     try:
         for node in cluster.nodes:
             cluster.start(node.name)
-        cluster.add_followers()
+        cluster.add_non_voters()
         cluster.wait_until_ready(node.name for node in cluster.nodes)
         with ExitStack() as stack:
             first, other_region, same_region = (

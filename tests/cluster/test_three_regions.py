@@ -633,7 +633,7 @@ def test_one_automatic_analysis_serves_all_nodes(cluster: LocalCluster) -> None:
             assert value(connection, common) is None
 
 
-def test_a_follower_without_a_vote(cluster: LocalCluster) -> None:
+def test_a_non_voting_replica(cluster: LocalCluster) -> None:
     """It joins with an empty directory, reads current data, writes through the leader, and stops when removed."""
     began = time.monotonic()
     cluster.join("n4", vote=False)
