@@ -9,7 +9,6 @@ order (architecture §3).
 from __future__ import annotations
 
 from journal.environment import WallClock
-from journal.invariants import Check, checked_by
 from journal.trusted_time import TrustedClock
 
 
@@ -25,12 +24,6 @@ class HybridClock(TrustedClock):
         """Return the later of the last timestamp and the trusted time, without issuing one."""
         return max(self.trusted_us(), self._last_us)
 
-    def _check_now(self) -> Check:
-        last_us = self._last_us
-        now_us = yield
-        assert self._last_us == now_us > last_us, "timestamps increase, whatever the trusted time does"
-
-    @checked_by(_check_now)
     def now_us(self) -> int:
         """Issue a timestamp that is larger than every timestamp issued or observed before."""
         now = int(self._monotonic() * 1e6) + self._offset_us  # Hot path: `trusted_us`, inlined

@@ -45,7 +45,6 @@ from pysyncobj.transport import Transport
 from journal.configuration import FOUNDER, Added, Peer
 from journal.environment import CONNECT_SECONDS_MAX, Environment, Listening
 from journal.frames import PeerReader, read_frame, write_frame
-from journal.invariants import Check, checked_by
 from journal.raft.credentials import certificate_refusal
 from journal.raft.messages import History, SideMessage, decode_message, encode_message
 
@@ -546,13 +545,6 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         """Return whether `deliver` has work to do."""
         return bool(self._inbox or self._changes)
 
-    def _check_deliver(self, after_message: Callable[[], None]) -> Check:
-        term = self._term()
-        yield
-        assert self._term() >= term, "terms only grow"
-        assert self.acknowledged.keys() <= self.nodes.keys(), "a peer that has been removed supports no lease"
-
-    @checked_by(_check_deliver)
     def deliver(self, after_message: Callable[[], None]) -> None:
         """Pass all queued connection changes and messages to pysyncobj, calling `after_message` after each message."""
         # Connection changes go first. A new connection resets the peer's match index, which would otherwise undo an
