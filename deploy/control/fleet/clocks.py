@@ -13,36 +13,47 @@ from deploy.control.fleet.links import Links, Unavailable
 from deploy.control.fleet.state import State
 from deploy.control.fleet.tasks import Tasks
 from deploy.control.service.clusters import SYSTEM
-from deploy.control.service.host_clock import HostClock
-from deploy.server.monitoring.diagnostics import offset_text
+from deploy.server.monitoring.diagnostics import offset_text, time_problems
+from journal import system
 from journal.channel import Kind
 from journal.environment import WallClock
 from journal.reads.clock_skew import FRESH_SECONDS
-from journal.trusted_time import Reading, timed_reading
+from journal.runtime.host import SystemDisk
+from journal.trusted_time import Reading, TrustedClock, timed_reading
 
+JUDGE_SECONDS = 1.0
 _TIME = Kind[bool, tuple[int, int]]("time")
 """The reply has the host's clock and its `confirmed_us`."""
 _ANNOUNCED_DIGITS = -5
 """The offset is announced in tenths of a second, so that it rarely changes."""
 
 
-class FleetClock(HostClock):
-    """The clock of a host in a fleet."""
+class FleetClock(TrustedClock):
+    """The clock by which a host dates bills and keys, and deletes backups. Its state is in the host's directory."""
 
     def __init__(self, directory: Path, host: WallClock, state: State, links: Links, tasks: Tasks) -> None:
-        super().__init__(directory, host)
+        super().__init__(host)
+        self.resume(SystemDisk(), str(directory), system.boot_id())
         self._state = state
         self._links = links
         self._tasks = tasks
         self._readings: dict[str, tuple[float, Reading]] = {}  # by host, with the monotonic time of the reply
         self._asked: set[str] = set()
         links.serve(_TIME, lambda _: asyncio.sleep(0, (host.wall_us(), self.confirmed_us())))
-        links.announce(clock_ahead_us=0)
+        self._adjust()
+        tasks.repeat("adjust this host's time", self._adjust_later, JUDGE_SECONDS)
 
-    def adjust(self) -> None:
+    def warnings(self) -> list[str]:
+        """Return a sentence for each wait that a step or a jump of the time has caused."""
+        return list(time_problems(self.report()))
+
+    async def _adjust_later(self) -> None:
+        self._adjust()
+
+    def _adjust(self) -> None:
         """Compare the time with the voters' clocks, announce whether this host's is wrong, and read theirs again."""
-        links, system = self._links, self._state.placements.get(SYSTEM)
-        voters = {node.host for node in system.voters} if system is not None else set()
+        links, placement = self._links, self._state.placements.get(SYSTEM)
+        voters = {node.host for node in placement.voters} if placement is not None else set()
         if self._state.is_alone:
             voters = {links.name}
         fresh_at = self._monotonic() - FRESH_SECONDS

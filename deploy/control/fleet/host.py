@@ -48,7 +48,6 @@ from deploy.control.service.audit import Replication, record_action
 from deploy.control.service.audit_store import AuditStore
 from deploy.control.service.backups import BackupScope
 from deploy.control.service.clusters import DATA_NAME, SYSTEM, Cluster, ClusterStore
-from deploy.control.service.host_clock import HostClock
 from deploy.control.service.lifecycle import Lifecycle
 from deploy.control.service.maintenance import Maintenance, scrub_problems
 from deploy.control.service.metering import DISK_COPIES, Metering
@@ -127,7 +126,7 @@ class FleetHost:
         )
         network, host_clock = _surroundings(settings, tasks)
         links = self._links = Links(presence, trust.contexts, tasks, network, trust.refusal)
-        self.clock: HostClock = FleetClock(settings.directory, host_clock, state, links, tasks)
+        self.clock = FleetClock(settings.directory, host_clock, state, links, tasks)
         control = self._control = Control(state, links, tasks, store.directory(SYSTEM) / DATA_NAME, store.accounts)
         self.tables: Tables = control
         store.accounts.clusters = state.clusters
@@ -179,6 +178,7 @@ class FleetHost:
         self._serve_requests(links)
         self._publish_soon = tasks.repeat("publish this host's changes", self._publish, PUBLISH_SECONDS)
         control.on_rows.append(lambda _: self._connect())
+        links.on_change.append(tasks.stay_active)  # The presence changes with each commit, and with each demand.
         self._connect()
 
     def _serve_requests(self, links: Links) -> None:
@@ -243,7 +243,7 @@ class FleetHost:
         self._state.close()
 
     def _connect(self) -> None:
-        self._links.connect_to(known_addresses(self._settings, self._state))
+        self._links.connect_to(known_addresses(self._settings, self._state) - {(self._own.address, self._own.port)})
         self._publish_soon()
         if self._certified != (certified := (self.calls.regions, self._state.fleet_keys, self._state.rotation)):
             self._certified = certified
@@ -261,6 +261,10 @@ class FleetHost:
 
     async def _publish(self) -> bool:
         """Announce this host's condition, and commit its changes. Return whether it had any."""
+        # A fleet of one without a running node has nothing to watch, and uses almost no CPU time.
+        if not self._state.is_alone or self._supervisor.demanded or self._loads.by_host[self._own.name]:
+            self._tasks.stay_active()
+
         self._links.announce(is_outdated=self._control.is_outdated or self._nodes.has_outdated_keys)
         self._announce_failures()
         total, _, free = shutil.disk_usage(self._settings.directory)
@@ -387,6 +391,7 @@ class FleetHost:
 
     async def _status(self, _: bool) -> FleetStatus:
         state, links, problems = self._state, self._links, []
+        self._tasks.stay_active()
         try:
             await self._control.refresh()
         except Unavailable as error:

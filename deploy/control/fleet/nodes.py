@@ -106,7 +106,7 @@ class LocalNodes:
         links.serve(RETIRE, self._retire)
         supervisor.on_demand = self._announce_demand
         self._announce_demand()  # the supervisor may already have restarted the nodes that were killed
-        lifecycle.on_cloned = self._hold
+        lifecycle.on_cloned = self._on_cloned
         lifecycle.streams.save = lambda sender, report: control.change(lambda: self._reported(sender, report))
 
     def find(self, server_name: str) -> str | None:
@@ -198,6 +198,10 @@ class LocalNodes:
         now = time.monotonic()
         self.held = {each: self.held.get(each, now) for key in demanded for each in self._identifiers.get(key, ())}
         self._supervisor.hold(frozenset(self.held))
+
+    def _on_cloned(self) -> None:
+        self._hold()
+        self._tasks.stay_active()  # `repair` must end the status CREATING
 
     def _on_rows(self, rows: Sequence[Row]) -> None:
         for row in rows:

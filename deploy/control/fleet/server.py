@@ -159,7 +159,6 @@ async def _serve(
         calls, metering = fleet.calls, fleet.metering
 
         # The process needs its trusted time before anything is dated or deleted.
-        fleet.clock.adjust()
         closing.enter_context(process_time.adopt(fleet.clock))
         closing.push_async_callback(metering.ledger.close)
 
@@ -171,7 +170,7 @@ async def _serve(
             await joined
             await router.run(sockets.pg)
 
-        tasks = list(map(spawn, (route(), stop.wait(), metering.run(), metering.ledger.run(), fleet.clock.run())))
+        tasks = list(map(spawn, (route(), stop.wait(), metering.run(), metering.ledger.run())))
         spawn(keep_watchdog(notifier))
         closing.push_async_callback(supervisor.close)
         closing.push_async_callback(lifecycle.stop)

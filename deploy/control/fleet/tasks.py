@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import sqlite3
+import time
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
 
@@ -15,6 +17,10 @@ logger = logging.getLogger(__name__)
 EXPECTED = (BorealError, OSError, sqlite3.Error)
 """The errors that lost hosts and full disks cause. Any other is a bug."""
 RETRY_SECONDS = 1.0
+ACTIVE_SECONDS = 8.0
+"""How long periodic steps keep their intervals after `stay_active`. It exceeds the pauses in any sequence of steps."""
+RESTING_SECONDS = 60.0
+"""The interval of all periodic steps after that."""
 
 
 class Tasks:
@@ -22,6 +28,14 @@ class Tasks:
 
     def __init__(self) -> None:
         self._running: set[asyncio.Task[None]] = set()
+        self._active_until = math.inf
+        self._resting: set[asyncio.Event] = set()  # each wakes a periodic step that is waiting for `RESTING_SECONDS`
+
+    def stay_active(self) -> None:
+        """Note that there may be work. After the first call, periodic steps slow down unless further calls follow."""
+        self._active_until = time.monotonic() + ACTIVE_SECONDS
+        while self._resting:
+            self._resting.pop().set()
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Start a task."""
@@ -47,17 +61,30 @@ class Tasks:
                 try:
                     await step()
                 except Exception as error:
-                    if logged != (logged := repr(error)):
+                    if repr(error) != logged:  # A step can fail for hours, so each cause is logged once.
                         log_failure(what, error)
+                    logged = repr(error)
                     await asyncio.sleep(RETRY_SECONDS)
                     continue
-                logged, timer = "", asyncio.get_running_loop().call_later(seconds, wanted.set) if seconds else None
-                await wanted.wait()
-                if timer is not None:
-                    timer.cancel()
+                logged = ""
+                await self._wait(wanted, seconds)
 
         self.spawn(run())
         return wanted.set
+
+    async def _wait(self, wanted: asyncio.Event, seconds: float | None) -> None:
+        """Wait until a step is wanted, or its interval has passed if it has one."""
+        if not seconds:
+            await wanted.wait()
+            return
+        if time.monotonic() > self._active_until:
+            self._resting.add(wanted)
+            seconds = max(seconds, RESTING_SECONDS)
+        timer = asyncio.get_running_loop().call_later(seconds, wanted.set)
+        try:
+            await wanted.wait()
+        finally:
+            timer.cancel()
 
     async def close(self) -> None:
         """Cancel all tasks and wait for them."""

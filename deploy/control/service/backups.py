@@ -192,6 +192,8 @@ class Backups:
                 requested = {each.key for each in points if each.status == "CREATING"}
                 usable = [each for each in self._store.all() if each.takes_clients or each.awaits_backup]
                 requested.update(each.journal_key for each in usable if each.awaits_backup)
+                if not (settings.backup_target or settings.fleet_host or requested):
+                    return  # Without a target or another host, no work can be requested later.
                 self._storage_nodes = [each for each in self._store.all() if each.is_storage_node]
                 wanted = [each for each in usable if settings.backup_target or each.journal_key in requested]
                 records = {each.journal_key: each for each in wanted if self._scope.is_in_charge(each)}

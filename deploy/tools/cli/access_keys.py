@@ -168,9 +168,10 @@ def _publish(keys: AccessKeys) -> None:
         from deploy.control.fleet.commands import PUBLISH, ask
         from deploy.control.fleet.links import Unavailable
         from deploy.control.fleet.trust import Admissions
+        from deploy.control.service.local_hosts import is_serving
 
-        if len(Admissions.read(keys.path.parent).by_name) == 1:
-            return  # The only host reads the file itself, and need not be running.
+        if len(Admissions.read(keys.path.parent).by_name) == 1 and not is_serving(keys.path.parent):
+            return  # The only host publishes the file when it starts.
         try:
             behind = ask(keys.path.parent, PUBLISH, True)
         except Unavailable as error:

@@ -132,7 +132,7 @@ def test_a_fleet_without_its_first_region(tmp_path: Path) -> None:
         for command, advice in {
             "kill east": "boreal sandbox kill",
             "sandbox revive": "boreal sandbox heal",
-            "sql shop --port 1 -c 'TABLE t'": "use --region",
+            "sql --cluster shop --port 1 -c 'TABLE t'": "use --region",
             "sql shop --cluster other -c 'TABLE t'": "another name",
             "sql shop --region west -c 'TABLE t'": "--region east or ohio",
             "sql --region east -c 'TABLE t'": "requires the name of a cluster",
