@@ -107,7 +107,7 @@ def _answer_at_verdict(original: Function) -> Function:
 
 
 def _skip_barrier(original: Function) -> Function:
-    return lambda self, callback: self.lifetime.loop.call_soon(callback, None)
+    return lambda self, callback, accept=None: self.lifetime.loop.call_soon(callback, None)
 
 
 def _confirm_at_relay(original: Function) -> Function:
