@@ -65,13 +65,15 @@ def recover_member(config: Config, confirm: Callable[[str], None]) -> bool:
 
 def _has_tables(directory: Path) -> bool:
     """Check whether a stopped member is a full one. A witness has no storage view, and others have only the catalog."""
-    # A member that was joining, or rebuilding its view, may have only a base snapshot.
-    for path in (directory / name for name in (VIEW_NAME, BASE_NAME, RECEIVED_FILES_NAME)):
-        if path.is_dir():
-            try:
-                with closing(StorageView(path, bounds=NO_KEYS)) as view:
+    # A member that was joining, or was killed before its first flush, has only a base snapshot to show its kind.
+    paths = [directory / name for name in (VIEW_NAME, BASE_NAME, RECEIVED_FILES_NAME) if (directory / name).is_dir()]
+    for path in paths:
+        try:
+            with closing(StorageView(path, bounds=NO_KEYS)) as view:
+                if view.frontier.position > 0:
                     return view.bounds == ALL_KEYS
-            except CorruptData as error:
-                logger.warning("%s; the node will try to rebuild its tables from the journal", error)
-                return True
-    return False
+        except CorruptData as error:
+            logger.warning("%s", error)
+
+    # A single node rebuilds an empty or damaged view from the journal.
+    return bool(paths)

@@ -78,6 +78,7 @@ def test_a_witness_completes_the_backup(tmp_path: Path) -> None:
 def test_the_whole_journal_of_a_member_without_tables_restores_them(tmp_path: Path) -> None:
     with ScaleOut(tmp_path / "cluster", storage_nodes=1) as cluster:
         run(cluster.gateways[0].dsn, "CREATE TABLE t AS SELECT generate_series(1, 100) AS n")
+        assert cluster.stop() == 0
     with pytest.raises(RuntimeError, match="Only a fleet runs storage nodes"):
         Server(cluster.storage_nodes[0].directory).start()
     assert "take a backup" in boreal("node", "recover", "--yes", "--data", cluster.members[0].data)

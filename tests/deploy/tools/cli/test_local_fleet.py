@@ -112,7 +112,7 @@ def test_a_local_fleet_is_restored_with_its_url_and_bill(tmp_path: Path) -> None
 def seconds_to_commit(url: str) -> float:
     with psycopg.connect(url, autocommit=True) as connection:
         began = time.monotonic()
-        connection.execute("COMMENT ON TABLE t IS 'written'")
+        connection.execute(f"COMMENT ON TABLE t IS '{began}'")
         return time.monotonic() - began
 
 
@@ -126,13 +126,13 @@ def test_a_fleet_without_its_first_region(tmp_path: Path) -> None:
         assert "shoq does not exist" in boreal("sql shoq -c 'TABLE t'", 1)
         assert "one of east, ohio, west" in boreal("sandbox kill ohio north", 1)
         boreal("sandbox slow-disk ohio west --by 300ms")  # every majority has one of them
-        until(lambda: seconds_to_commit(url) >= 0.3)
+        wait_until(lambda: seconds_to_commit(url) >= 0.3)
         boreal("sandbox heal")
         assert not read_faults(Path("boreal-service/hosts/ohioa/faults.json")).disk_delay_ms
         for command, advice in {
             "kill east": "boreal sandbox kill",
             "sandbox revive": "boreal sandbox heal",
-            "sql shop --port 1 -c 'TABLE t'": "use --region",
+            "sql --cluster shop --port 1 -c 'TABLE t'": "use --region",
             "sql shop --cluster other -c 'TABLE t'": "another name",
             "sql shop --region west -c 'TABLE t'": "--region east or ohio",
             "sql --region east -c 'TABLE t'": "requires the name of a cluster",
