@@ -61,8 +61,8 @@ _ARBITRARY_ROWS = {
     r"\blimit \d+|\btablesample \w+ \([\d.]+\)": "",
 }
 """Replacements for the clauses that may choose any rows, so that results can be compared."""
-_PLAN_DEPENDENT = ("21", "22", "23", "54", "57")
-"""The classes of errors that depend on the data that a plan meets, or on limits and timeouts."""
+_PLAN_DEPENDENT = ("21", "22", "23", "54", "55000", "57")
+"""The errors that depend on the data that a plan meets, on whether it reaches `lastval`, or on limits and timeouts."""
 
 
 @dataclass
