@@ -164,7 +164,7 @@ def test_sqllogictest(referee: Referee, seed: int) -> None:
         directory = download(SQLLOGICTEST) / "test"
     except Unobtainable as error:
         pytest.skip(f"{error}; Git's url.<mirror>.insteadOf can name a mirror")
-    paths = sorted(directory.rglob("*.test"))
+    paths = sorted([path for path in directory.rglob("*.test") if path.stat().st_size])  # One is empty.
     choices = random.Random(seed)
     choices.shuffle(paths)
     files = (list(_records(path)) for path in paths)
