@@ -39,11 +39,14 @@ $(VENV)/.run-ready: $(VENV)/.pip-ready
 	$(PIP_INSTALL) --require-hashes boreal-db
 	touch $@
 
-# `make install VENV=DIRECTORY EXTRAS=backup,mcp` creates an environment that does not need the checkout.
+# `make install VENV=DIRECTORY EXTRAS=backup,mcp` creates an environment that does not need the checkout. Like a
+# host package, it omits Locust and pgcli.
 EXTRAS := all
 install: $(VENV)/.pip-ready
 	$(INSTALL_BOREAL) .
-	$(PIP_INSTALL) --require-hashes 'boreal-db[$(EXTRAS)]'
+	$(PIP_INSTALL) --require-hashes packaging
+	$(BIN)/python -B -m deploy.hosts.requirements $(EXTRAS) > $(VENV)/requirements.txt
+	$(PIP_INSTALL) --require-hashes -r $(VENV)/requirements.txt
 
 # uv is faster than pip, but does not read pip's configuration. To use an index other than PyPI, set
 # UV_DEFAULT_INDEX, or run `make test UV=false`, which leaves the installation to pip.

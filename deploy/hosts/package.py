@@ -1,4 +1,4 @@
-"""Release packages: one tarball with Boreal and all its dependencies except Python, to unpack on any host.
+"""Release packages: one tarball with Boreal and all that a server needs except Python, to unpack on any host.
 
     boreal-0.1.0-1a2b3c4d.tar.gz
       package.json                            metadata
@@ -35,16 +35,15 @@ from collections.abc import Collection
 from pathlib import Path
 
 import msgspec
-from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
 from deploy import COMMIT_FILE, VERSION, commit
+from deploy.hosts.requirements import DISTRIBUTION, server_requirements
 from journal.errors import BorealError
 from journal.raft.transport import PROTOCOL_VERSION
 
 SOURCE = Path(__file__).parent.parent.parent
 """The directory that contains the server's packages: a checkout, or `boreal/_server` of an installed wheel."""
-DISTRIBUTION = "boreal-db"
 LOCK = Path("deploy/constraints.txt")
 ABOUT = "package.json"
 RELEASES = "/opt/boreal/releases"
@@ -229,11 +228,7 @@ def _requirements(further: Collection[str] = ()) -> list[str]:
             f"{DISTRIBUTION} is not installed in this Python environment; install it with pip, or use --package with a "
             "package built elsewhere"
         )
-    found = set()
-    for requirement in map(Requirement, importlib.metadata.requires(DISTRIBUTION) or ()):
-        marker, requirement.marker = requirement.marker, None
-        if marker is None or any(marker.evaluate({"extra": extra}) for extra in ("analytics", "backup", "traces")):
-            found.add(str(requirement))
+    found = server_requirements(("analytics", "backup", "traces"))
     for name in map(canonicalize_name, further):
         if name not in locked_requirements():
             raise PackageError(f"{name} cannot be verified, because {LOCK} has no hashes for it; choose boto3 or hvac")

@@ -13,7 +13,8 @@ from packaging.requirements import Requirement
 from packaging.specifiers import SpecifierSet
 from packaging.utils import canonicalize_name
 
-from deploy.hosts.package import DISTRIBUTION, LOCK, SOURCE, locked_requirements
+from deploy.hosts.package import LOCK, SOURCE, locked_requirements
+from deploy.hosts.requirements import DISTRIBUTION
 
 PYPROJECT = tomllib.loads((SOURCE / "pyproject.toml").read_text("utf-8"))
 PROJECT = PYPROJECT["project"]
@@ -57,7 +58,8 @@ def test_every_locked_version_has_hashes_and_no_index() -> None:
 def test_no_bound_admits_a_version_with_a_known_advisory(affected: str) -> None:
     """`make audit` finds later advisories, but needs a network."""
     name, version = affected.split()
-    (bound,) = [each for each in map(Requirement, PROJECT["dependencies"]) if each.name == name]
+    declared = [*PROJECT["dependencies"], *PROJECT["optional-dependencies"]["test"]]
+    (bound,) = [each for each in map(Requirement, declared) if each.name == name]
     assert not bound.specifier.contains(version)
 
 

@@ -7,7 +7,6 @@ import json
 import os
 import shutil
 import signal
-import ssl
 import statistics
 import subprocess
 import sys
@@ -17,8 +16,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import psycopg
 from cryptography import x509
-from pg8000.native import Connection, DatabaseError
 
 from deploy.control.service.client import ServiceClient
 from deploy.server.admin.api import ControlError, fetch_position
@@ -69,14 +68,17 @@ class Cluster:
         shell(f"echo 127.0.0.1 {self.endpoint} >> /etc/hosts")
         wait_until(lambda: client.call("GetCluster", identifier=self.id)["status"] != "CREATING")
 
-    def connect(self, client: ServiceClient | None = None) -> Connection:
-        tls = ssl.create_default_context(cafile=SERVICE / "tls/ca.pem")
+    def connect(self, client: ServiceClient | None = None) -> psycopg.Connection[list[Any]]:
         token = (client or self.client).token(self.endpoint, "admin")
-        return Connection("admin", self.endpoint, "postgres", password=token, ssl_context=tls)
+        address = f"postgresql://admin@{self.endpoint}/postgres?sslmode=verify-full&sslrootcert={SERVICE}/tls/ca.pem"
+        return psycopg.Connection[list[Any]].connect(
+            address, password=token, autocommit=True, row_factory=lambda _: list
+        )
 
     def run(self, *statements: str, client: ServiceClient | None = None) -> Any:
         with self.connect(client) as connection:
-            return [connection.run(each) for each in statements][-1]
+            *_, last = [connection.execute(each.encode()) for each in statements]
+            return last.fetchall() if last.description else None
 
     def fill(self) -> Cluster:
         self.run("CREATE TABLE t (n int PRIMARY KEY)", "INSERT INTO t VALUES (1)")
@@ -107,7 +109,7 @@ class Cluster:
 def refusal(work: Callable[[], object]) -> str:
     try:
         work()
-    except (ControlError, DatabaseError) as error:
+    except (ControlError, psycopg.Error) as error:
         return str(error)
     raise AssertionError("it was not refused")
 
@@ -238,7 +240,7 @@ def takeover() -> None:
     )
     wait_until(lambda: not Path(f"/proc/{pid}").exists() and "sleep" not in shell("ps -eo comm"))
     assert not (SERVICE / "taken").exists()
-    assert session.run("TABLE t") == hostile.run("SELECT 1") == [[1]]
+    assert session.execute("TABLE t").fetchall() == hostile.run("SELECT 1") == [[1]]
     shell(
         f"boreal auth access-key revoke {victim.client.key_id} --data {SERVICE}"
     )  # this commits in the system cluster
@@ -259,7 +261,7 @@ def exhaustion() -> None:
         times: list[float] = []
         while len(times) < 100 or not is_done():
             began = time.monotonic()
-            session.run("UPDATE t SET n = n + 1")
+            session.execute("UPDATE t SET n = n + 1")
             times.append(time.monotonic() - began)
             assert sum(times) < SECONDS_MAX
         counts.append(len(times))

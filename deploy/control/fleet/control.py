@@ -24,9 +24,6 @@ from contextvars import ContextVar
 from pathlib import Path
 from typing import TypeVar
 
-from pg8000.exceptions import DatabaseError, InterfaceError
-from pg8000.native import Connection
-
 from deploy.control.fleet.links import Links, Unavailable
 from deploy.control.fleet.state import DIGEST_KEY, PAGE_ROWS, Changes, Digest, Row, State
 from deploy.control.fleet.tasks import Tasks
@@ -347,14 +344,20 @@ class Control:
 
 def _run_sql(data: Path, seed: list[Row], base: int, rows: list[Row], first_version: int) -> tuple[bool, list[Row]]:
     """Commit rows if the version is `base`. Return whether it was, and all rows from `first_version` on."""
+    # A fleet of one host never gets here, and saves the driver's start time and memory.
+    import psycopg
+
+    from deploy.server.sql_connection import LoginRejected, SqlConnection
+
     control = read_control_file(data)
     if not control.pg_port:
         raise Unavailable("its member is waiting for a quorum")
     try:
-        with (
-            system.short_path(data / f".s.PGSQL.{control.pg_port}") as path,
-            Connection("postgres", unix_sock=path, timeout=SQL_SECONDS_MAX, ssl_context=False) as connection,
-        ):
+        connection = SqlConnection(SQL_SECONDS_MAX)
+        with system.short_path(data / f".s.PGSQL.{control.pg_port}") as path:
+            login = {"user": "postgres", "dbname": "postgres", "sslmode": "disable"}
+            connection.open({"host": str(Path(path).parent), "port": str(control.pg_port), **login})
+        with connection:
             connection.run("BEGIN")
             if seed:
                 connection.run("CREATE TABLE records (version bigint, key text PRIMARY KEY, body text)")
@@ -367,19 +370,22 @@ def _run_sql(data: Path, seed: list[Row], base: int, rows: list[Row], first_vers
             is_committed = bool(rows and connection.run(advance))
             for row in seed + (rows if is_committed else []):
                 connection.run(
-                    "INSERT INTO records VALUES (:version, :key, :body) "
+                    "INSERT INTO records VALUES ($1, $2, $3) "
                     "ON CONFLICT (key) DO UPDATE SET version = excluded.version, body = excluded.body",
-                    **row._asdict(),
+                    str(row.version),
+                    row.key,
+                    row.body,
                 )
             later = connection.run(f"SELECT * FROM records WHERE version >= {first_version:d} ORDER BY version")
             connection.run("COMMIT")
-            return is_committed, [Row(*each) for each in later]
-    except DatabaseError as error:
-        fields = error.args[0]
-        if fields["C"] == "42P01":
+            return is_committed, [Row(int(version), key, body) for version, key, body in later]
+    except LoginRejected as error:
+        raise Unavailable(str(error)) from error
+    except psycopg.Error as error:
+        if error.sqlstate == "42P01":
             raise _NotSeeded from error
-        if fields["C"] == "40001" and rows:
+        if error.sqlstate == "40001" and rows:
             raise Conflict from error
-        raise Unavailable(fields["M"]) from error
-    except InterfaceError as error:
+        raise Unavailable(error.diag.message_primary or "its member does not respond") from error
+    except OSError as error:
         raise Unavailable("its member does not respond") from error

@@ -39,7 +39,7 @@ def export(target: str, url: str | None, tables: tuple[str, ...], **connection: 
     """
     if find_spec("duckdb") is None:
         raise CommandError("the export needs DuckDB, which is not installed", EXTRAS_HINT)
-    from pg8000.exceptions import DatabaseError, InterfaceError
+    import psycopg
 
     from deploy.server.backup.target import open_target
     from deploy.tools.cli.parquet import export_tables
@@ -52,9 +52,8 @@ def export(target: str, url: str | None, tables: tuple[str, ...], **connection: 
         try:
             for table in export_tables(client, tables, store):
                 click.echo(f"{table.schema}.{table.name}: {table.rows} rows")
-        except DatabaseError as error:
-            fields = error.args[0]
-            hint = fields.get("H", "Check the names, and that the role may read all rows of the tables.")
-            raise CommandError(f"{fields['C']}: {fields['M']}", hint) from None
-        except InterfaceError:
-            raise CommandError("the connection to the node was lost", "Export again, to a new place.") from None
+        except psycopg.Error as error:
+            if error.sqlstate is None:
+                raise CommandError("the connection to the node was lost", "Export again, to a new place.") from None
+            hint = error.diag.message_hint or "Check the names, and that the role may read all rows of the tables."
+            raise CommandError(f"{error.sqlstate}: {error.diag.message_primary}", hint) from None

@@ -56,7 +56,7 @@ def show(url: str | None, limit: int, **connection: Any) -> None:
     `boreal data undo` takes the txid. For the values, or to filter the changes, query sys.journal
     (docs/guides/history.md). The command finds the node as `boreal sql` does.
     """
-    from pg8000.exceptions import DatabaseError
+    import psycopg
 
     from deploy.tools.cli.sql_client import Client
 
@@ -65,8 +65,9 @@ def show(url: str | None, limit: int, **connection: Any) -> None:
     with Client(target) as client:
         try:
             positions = client.run(f"SELECT position FROM sys.journal {latest}")
-        except DatabaseError as error:
-            raise CommandError(error.args[0]["M"], "Check the node with `boreal status`, and the role in -U.") from None
+        except psycopg.Error as error:
+            reason = error.diag.message_primary or "the connection to the node was lost"
+            raise CommandError(reason, "Check the node with `boreal status`, and the role in -U.") from None
     recent = f"WHERE position >= {int(positions[-1][0]) if len(positions) == limit else 0} {latest}"
     commit = "committed_at, txid, username"
     query = f"""

@@ -6,11 +6,13 @@ import json
 import os
 import socket
 import sys
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
 import click
 
+from deploy.tools.cli.errors import CommandError
 from deploy.tools.cli.options import option
 from deploy.tools.cli.sql import connection_options, find_target
 from deploy.tools.cli.target import Target
@@ -41,6 +43,11 @@ def load(name: str | None, workload: str, users: int, seconds: int | None, web: 
 
     Exit status: 0 if every available region has all acknowledged writes; 1 otherwise.
     """
+    if find_spec("locust") is None:
+        raise CommandError(
+            "`boreal load` needs Locust, which host packages, the container and `make install` omit",
+            "Install Boreal with `pipx install .` on any machine, and give the command there the database's URL.",
+        )
     from deploy.tools.cli.sql_client import Client
 
     target = find_target([] if name is None else [name], **connection)

@@ -14,12 +14,11 @@ from __future__ import annotations
 import tempfile
 from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, NamedTuple
 from urllib.parse import quote
 
 import duckdb
 import msgspec
-from pg8000.native import literal
 
 from deploy.tools.cli.errors import CommandError
 from frontend.types import oids
@@ -67,17 +66,26 @@ class Exported(msgspec.Struct):
     files: list[str] = []
 
 
+class _Column(NamedTuple):
+    name: str
+    type_oid: int
+    type_modifier: int
+
+
 def export_tables(client: Client, names: Sequence[str], target: Target) -> Iterator[Exported]:
     """Export the named relations, or else all tables, and yield each when it is complete.
 
     Raises:
         CommandError: DuckDB cannot convert a value.
         BackupError: The target cannot be written.
-        pg8000.exceptions.DatabaseError: A name is unknown, or the role may not read all rows.
+        psycopg.Error: A name is unknown, the role may not read all rows, or the connection was lost.
     """
     client.run(_BEGIN)
-    conditions = [f"c.oid = {literal(name)}::pg_catalog.regclass" for name in names] or [_ALL_TABLES]
-    found = dict.fromkeys(tuple(row) for each in conditions for row in client.execute_simple(_RELATIONS + each).rows)
+    if names:
+        rows = [row for name in names for row in client.run(f"{_RELATIONS} c.oid = $1::pg_catalog.regclass", name)]
+    else:
+        rows = client.run(_RELATIONS + _ALL_TABLES)
+    found = dict.fromkeys(map(tuple, rows))
     tables = [Exported(schema, name) for schema, name, _ in found]
     [[snapshot]] = client.run("SHOW boreal.snapshot")
     with tempfile.TemporaryDirectory(prefix="boreal-export-") as directory:
@@ -95,15 +103,15 @@ def _quoted(name: str) -> str:
     return '"' + name.replace('"', '""') + '"'
 
 
-def _conversion(client: Client, relation: str, column: dict[str, Any]) -> tuple[str, str]:
+def _conversion(client: Client, relation: str, column: _Column) -> tuple[str, str]:
     """Return the expression that COPY sends for a column, and DuckDB's for the value if `x` is that text."""
-    name, kind = _quoted(column["name"]), column["type_oid"]
+    name, kind = _quoted(column.name), column.type_oid
     is_array = "typcategory = 'A' AND typlen < 0"
     elements = client.run(f"SELECT typelem FROM pg_catalog.pg_type WHERE oid = {kind} AND {is_array}")
     if not elements:
         return name, _decimal(client, relation, name, column) if kind == oids.NUMERIC else _CONVERSIONS.get(kind, "x")
     is_no_list = f"pg_catalog.array_ndims({name}) > 1 OR pg_catalog.array_lower({name}, 1) <> 1"
-    if client.execute_simple(f"SELECT 1 FROM {relation} WHERE {is_no_list} LIMIT 1").rows:
+    if client.run(f"SELECT 1 FROM {relation} WHERE {is_no_list} LIMIT 1"):
         return name, "x"
     element = int(elements[0][0])
     inner = _CONVERSIONS.get(element, "x")
@@ -117,20 +125,20 @@ def _conversion(client: Client, relation: str, column: dict[str, Any]) -> tuple[
     return sent, f"""list_transform(from_json_strict(x, '["VARCHAR"]'), lambda x: {inner})"""
 
 
-def _decimal(client: Client, source: str, name: str, column: dict[str, Any]) -> str:
+def _decimal(client: Client, source: str, name: str, column: _Column) -> str:
     """Return the conversion to the declared precision, or else to one that fits all values, or else to text."""
-    precision, scale = divmod(column["type_modifier"] - 4, 1 << 16)
+    precision, scale = divmod(column.type_modifier - 4, 1 << 16)
     if 0 <= scale <= precision <= 38:
         query = f"SELECT 1 FROM {source} WHERE {name} = 'NaN' LIMIT 1"
-        return "x" if client.execute_simple(query).rows else f"x::DECIMAL({precision}, {scale})"
+        return "x" if client.run(query) else f"x::DECIMAL({precision}, {scale})"
     extremes = f"pg_catalog.max(pg_catalog.scale({name})), pg_catalog.trunc(pg_catalog.max(pg_catalog.abs({name})))"
-    [[scale, largest]] = client.execute_simple(f"SELECT {extremes} FROM {source}").rows
+    [[scale, largest]] = client.run(f"SELECT {extremes} FROM {source}")
     scale, largest = int(scale or 0), largest or "0"
     return f"x::DECIMAL(38, {scale})" if largest.isdigit() and len(largest) + scale <= 38 else "x"
 
 
 class _Writer:
-    """Writes the Parquet files of one table. pg8000 calls `write` with each row of COPY."""
+    """Writes the Parquet files of one table."""
 
     def __init__(self, database: duckdb.DuckDBPyConnection, directory: Path, target: Target, table: Exported) -> None:
         self._database = database
@@ -145,20 +153,20 @@ class _Writer:
         """Export the table. `is_only` leaves out its inheritance children, which are exported like other tables."""
         relation = f"{'ONLY ' * is_only}{_quoted(self._table.schema)}.{_quoted(self._table.name)}"
         sent = ["0"]  # so that no line is empty
-        for column in client.execute_simple(f"SELECT * FROM {relation} LIMIT 0").columns or ():
+        empty = client.query(f"SELECT * FROM {relation} LIMIT 0")
+        for place, name in enumerate(client.names(empty)):
+            column = _Column(name, empty.ftype(place), empty.fmod(place))
             expression, conversion = _conversion(client, relation, column)
-            self._items.append(
-                f"list_transform([c{len(sent)}], lambda x: {conversion})[1] AS {_quoted(column['name'])}"
-            )
+            self._items.append(f"list_transform([c{len(sent)}], lambda x: {conversion})[1] AS {_quoted(column.name)}")
             sent.append(expression)
         if not self._items:
             raise CommandError(f"{relation} has no columns, which Parquet requires", "Name the other tables with -t.")
-        client.execute_unnamed(f"COPY (SELECT {', '.join(sent)} FROM {relation}) TO STDOUT (FORMAT csv)", stream=self)
+        for line in client.copy_out(f"COPY (SELECT {', '.join(sent)} FROM {relation}) TO STDOUT (FORMAT csv)"):
+            self._add_row(line)
         if self._lines or not self._table.files:
             self._write_part()
 
-    def write(self, line: bytes) -> None:
-        """Add a row."""
+    def _add_row(self, line: bytes) -> None:
         self._lines.append(line)
         self._size_bytes += len(line)
         if self._size_bytes >= PART_BYTES:

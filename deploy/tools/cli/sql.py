@@ -7,6 +7,7 @@ import itertools
 import re
 import sys
 from collections.abc import Callable, Sequence
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, BinaryIO, NoReturn, TypeVar
 
@@ -162,6 +163,11 @@ def run_statements(
     from deploy.tools.sql_scripts import statements
 
     if not (given or script or plain or is_csv) and sys.stdin.isatty() and sys.stdout.isatty():
+        if find_spec("pgcli") is None:
+            raise CommandError(
+                "the interactive shell needs pgcli, which host packages, the container and `make install` omit",
+                "Give the SQL with -c or -f, or type it after --plain. For a shell, use psql, or `pipx install .`.",
+            )
         from deploy.tools.cli.shell import run_shell
 
         run_shell(target)

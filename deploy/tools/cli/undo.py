@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import sys
+from collections import deque
 from typing import Any
 
 import click
@@ -12,6 +13,7 @@ import click
 from deploy.tools.cli.errors import CommandError
 from deploy.tools.cli.sql import connection_options, find_target
 
+NOTICES_MAX = 100
 SHOWN_MAX = 200
 """Statements that are printed before the question, unless --dry-run asks for all."""
 
@@ -41,11 +43,13 @@ def undo(txid: int, url: str | None, yes: bool, dry_run: bool, **connection: Any
 
     Exit status: 0 if the transaction was undone or --dry-run was given; 1 otherwise.
     """
-    from pg8000.exceptions import DatabaseError, InterfaceError
+    import psycopg
 
     from deploy.tools.cli.sql_client import Client
 
-    with Client(find_target([] if url is None else [url], **connection)) as client:
+    target = find_target([] if url is None else [url], **connection)
+    notices: deque[str] = deque(maxlen=NOTICES_MAX)
+    with Client(target, on_notice=lambda notice: notices.append(notice.message_primary or "")) as client:
         try:
             statements = [statement for (statement,) in client.run(f"SELECT * FROM sys.undo_sql({txid})")]
             shown = statements if dry_run else statements[:SHOWN_MAX]
@@ -62,16 +66,15 @@ def undo(txid: int, url: str | None, yes: bool, dry_run: bool, **connection: Any
                 client.run(statement)
             [[own]] = client.run("SELECT pg_catalog.txid_current()")
             client.run("COMMIT")
-            for notice in client.notices:
-                click.echo(f"Note: {_printable(notice[b'M'].decode())}", err=True)
-        except DatabaseError as error:
-            fields = error.args[0]
-            lines = [f"{fields['C']}: {fields['M']}", *fields.get("D", "").splitlines()]
-            hint = fields.get("H", "Look at the history of these rows in sys.journal.")
+            for notice in notices:
+                click.echo(f"Note: {_printable(notice)}", err=True)
+        except psycopg.Error as error:
+            if error.sqlstate is None:
+                hint = "Run the command with --dry-run, or look in sys.journal, to see whether the undo committed."
+                raise CommandError("the connection to the node was lost", hint) from None
+            lines = [f"{error.sqlstate}: {error.diag.message_primary}", *(error.diag.message_detail or "").splitlines()]
+            hint = error.diag.message_hint or "Look at the history of these rows in sys.journal."
             raise CommandError("\n".join(map(_printable, lines)), hint) from None
-        except InterfaceError:
-            hint = "Run the command again with --dry-run, or look in sys.journal, to see whether the undo committed."
-            raise CommandError("the connection to the node was lost", hint) from None
     click.echo(f"Transaction {txid} was undone by transaction {own}.")
 
 

@@ -33,7 +33,7 @@ _COUNTS = ("transactions", "bytes_read", "bytes_written")
 _DPUS = ("compute_dpu", "read_dpu", "write_dpu", "multi_region_write_dpu", "total_dpu")
 _TIME = click.DateTime(("%Y-%m-%d", "%Y-%m-%dT%H:%M"))
 
-Report = tuple[list[Sequence[Any]], dict[str, tuple[int, float]]]
+Report = tuple[Sequence[Sequence[Any]], dict[str, tuple[int, float]]]
 """Rows of groups, `_COUNTS` and `_DPUS`, and storage in the form of `storage_by_database`."""
 
 
@@ -169,7 +169,7 @@ def bill(
 
 
 def _of_node(target: Target, groups: Sequence[str], hours: range) -> Report:
-    from pg8000.exceptions import DatabaseError, InterfaceError
+    import psycopg
 
     from deploy.tools.cli.sql_client import SYSTEM_PATH, Client
 
@@ -182,8 +182,8 @@ def _of_node(target: Target, groups: Sequence[str], hours: range) -> Report:
                 f"AND {hour} BETWEEN {hours.start} AND {hours.stop - 1} GROUP BY {keys} ORDER BY {keys}"
             )
             sizes = client.run(f"SELECT {hour}, database, stored_bytes FROM sys.usage WHERE role IS NULL")
-        except (DatabaseError, InterfaceError) as error:
-            reason = error.args[0]["M"] if isinstance(error, DatabaseError) else error
+        except psycopg.Error as error:
+            reason = error.diag.message_primary or "the connection to the node was lost"
             raise CommandError(f"could not read sys.usage: {reason}", "Check the node with `boreal status`.") from None
     return work, storage_by_database([(int(at), name, int(size)) for at, name, size in sizes], hours)
 

@@ -53,7 +53,7 @@ def _run(call: Call, session: Session, texts: list[str]) -> list[dict[str, objec
     for number, text in enumerate(texts, 1):
         began, bytes_max = time.monotonic(), MESSAGE_BYTES_MAX // len(texts)
         try:
-            result = session.run(text, rows_max=RETURNED_ROWS_MAX, bytes_max=bytes_max, finishes=True)
+            result = session.run(text, rows_max=RETURNED_ROWS_MAX, bytes_max=bytes_max)
         except StatementError as error:
             error.facts["statement"] = number
             raise

@@ -55,7 +55,7 @@ def run_script(call: Call, session: Session, sql: str, parameters: Sequence[Json
     for number, text in enumerate(texts, 1):
         try:
             result = session.run(
-                text, parameters, rows_max=RETURNED_ROWS_MAX, bytes_max=MESSAGE_BYTES_MAX // len(texts), finishes=True
+                text, parameters, rows_max=RETURNED_ROWS_MAX, bytes_max=MESSAGE_BYTES_MAX // len(texts)
             )
         except StatementError as error:
             error.facts |= {"statement": number, "before_it": [str(each.get("result", "SELECT")) for each in results]}
@@ -123,7 +123,7 @@ def execute(
                 raise
             session.value("ROLLBACK")
             call.notes.append("The statement cannot run in a transaction block, so it ran alone and has no txid.")
-            return {"txid": None, "statements": [shown(call, session.run(sql, parameters, finishes=True))]}
+            return {"txid": None, "statements": [shown(call, session.run(sql, parameters))]}
         return {"txid": _commit(call, session, reason), "statements": results}
 
 

@@ -3,23 +3,26 @@
 Every call opens its own sessions and closes them, so no state survives a call and a restarted node needs no handling.
 What a session may do is fixed by a start-up parameter that the node enforces (`Mode`). Nothing here inspects SQL text.
 
-Statements use the extended query protocol, which takes exactly one statement and can stop after a number of rows. The
-messages are written here because pg8000, which logs in, can neither limit rows nor refuse an oversized one.
+Statements use the extended query protocol, which takes exactly one statement. Rows are received one at a time, and
+those beyond a limit are dropped.
 """
 
 from __future__ import annotations
 
 import contextlib
 import json
-import re
-import struct
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import BinaryIO, Literal, Protocol
+from typing import Literal
 
+import psycopg
+from psycopg.errors import Diagnostic
+from psycopg.pq import ExecStatus, TransactionStatus
+from psycopg.pq.abc import PGresult
 from pydantic import JsonValue
 
+from deploy.server.sql_connection import SqlConnection
 from journal.errors import BorealError
 
 Mode = Literal["on", "rollback", "off"]
@@ -37,31 +40,14 @@ OWN_STATEMENT = r"^/\* boreal (mcp|console) \*/"
 
 ROWS_MAX = 1000
 MESSAGE_BYTES_MAX = 16 << 20
-"""The bound on one message from the node, and on the rows and notices that are kept of one statement or script."""
+"""The bound on one row, and on the rows and notices that are kept of one statement or script."""
 NOTICES_MAX = 10
 
-_ERROR_FIELDS = {"C": "sqlstate", "M": "message", "D": "detail", "H": "hint"}
 _JSON_INPUT: dict[int, Callable[[str], JsonValue]] = {16: "t".__eq__, 21: int, 23: int, 701: float}
 """Conversions by type OID for the tools' own queries. int8, numeric and jsonb stay text, which no client rounds."""
 
 
-class Connection(Protocol):
-    """A PostgreSQL connection that has logged in."""
-
-    @property
-    def stream(self) -> BinaryIO:
-        """Return the buffered stream of protocol messages."""
-
-    def shut_down(self) -> None:
-        """Make reads and writes fail, without blocking. Any thread may call this."""
-
-    def cancel(self) -> None:
-        """Send a CancelRequest."""
-
-    def close(self) -> None: ...
-
-
-Connect = Callable[[Mapping[str, str]], Connection]
+Connect = Callable[[Mapping[str, str]], SqlConnection]
 
 
 @dataclass(frozen=True)
@@ -130,7 +116,7 @@ class Call:
         self.is_cut = False
         self.is_aborted = False
         self._deadline = time.monotonic() + database.timeout_seconds
-        self._connection: Connection | None = None
+        self._connection: SqlConnection | None = None
 
     @property
     def seconds_left(self) -> float:
@@ -199,9 +185,10 @@ class Session:
         is_running: A statement was sent and has not ended.
     """
 
-    def __init__(self, call: Call, connection: Connection) -> None:
+    def __init__(self, call: Call, connection: SqlConnection) -> None:
         self._call = call
-        self._stream = connection.stream
+        self._connection = connection
+        self._error: Record | None = None
         self.in_block = False
         self.is_running = False
 
@@ -272,116 +259,103 @@ class Session:
         *,
         rows_max: int = ROWS_MAX,
         bytes_max: int = MESSAGE_BYTES_MAX,
-        finishes: bool = False,
+        stops_early: bool = False,
     ) -> Result:
         """Run one statement.
 
         Args:
             parameters: Values for $1, $2, …. Those that are neither strings nor None are sent as JSON.
-            finishes: Run the statement to its end even if it returns more than `rows_max` rows.
+            stops_early: Return as soon as the result is cut. The session must then be closed, which cancels the rest.
 
         Raises:
             StatementError: The statement failed.
             Failure: The connection was lost or the call was aborted.
         """
-        values = b"".join(map(_parameter, parameters))
-        messages = [
-            _parse(sql),
-            (b"B", struct.pack("!xxHH", 0, len(parameters)) + values + bytes(2)),
-            (b"D", b"P\0"),
-            (b"E", struct.pack("!xi", 0 if finishes else rows_max + 1)),
-        ]
-        return self._exchange(sql, messages, rows_max, bytes_max)
+        values = [each if each is None or isinstance(each, str) else json.dumps(each) for each in parameters]
+        with self._running():
+            self._connection.send(sql, values)
+            self._connection.pgconn.set_single_row_mode()
+            return self._receive(sql, rows_max, bytes_max, stops_early=stops_early)
 
     def prepare(self, sql: str) -> None:
         """Let the node resolve the names and types of a statement without running it. Raises like `run`."""
-        self._exchange(sql, [_parse(sql)], 0, 0)
+        with self._running():
+            self._connection.pgconn.send_prepare(b"", self._connection.encode(sql))
+            self._receive(sql, 0, 0, stops_early=False)
 
-    def _exchange(self, sql: str, messages: Iterable[tuple[bytes, bytes]], rows_max: int, bytes_max: int) -> Result:
-        """Send messages and a Sync, and collect the replies up to ReadyForQuery. Raise Failure or StatementError."""
-        result, error, kept_bytes = Result(), None, 0
+    @contextlib.contextmanager
+    def _running(self) -> Iterator[None]:
+        """Convert the driver's errors of a block that sends a statement and receives its result."""
+        self._error = None
         try:
             if self._call.is_aborted:
-                raise EOFError
-            self.is_running = True
-            for kind, body in [*messages, (b"S", b"")]:
-                self._stream.write(kind + struct.pack("!i", len(body) + 4) + body)
-            self._stream.flush()
-
-            # Every reply is read even after an error or a limit, so that the connection can be used again. Rows and
-            # notices share the limit in bytes.
-            while (message := self._receive())[0] != b"Z":
-                kind, body = message
-                if kind in b"DN":
-                    kept_bytes += len(body)
-                if kind == b"D":  # DataRow
-                    result.is_cut = len(result.rows) == rows_max or kept_bytes > bytes_max
-                    if not result.is_cut:
-                        result.rows.append(_row(body))
-                elif kind == b"T":  # RowDescription: each column has a name and 18 bytes, which include its type OID.
-                    for name, oid in re.findall(rb"([^\0]*)\0.{6}(.{4}).{8}", body[2:], re.DOTALL):
-                        result.columns.append(name.decode(errors="replace"))
-                        result.type_oids.append(int.from_bytes(oid))
-                elif kind == b"C":  # CommandComplete
-                    result.tag = body[:-1].decode()
-                elif kind == b"E":  # ErrorResponse
-                    error = _report(body, sql)
-                elif kind == b"N" and len(result.notices) < NOTICES_MAX and kept_bytes <= bytes_max:
-                    result.notices.append(str(_report(body, sql)["message"]))
-                elif kind in b"GH":  # CopyInResponse, CopyOutResponse
-                    raise Failure("COPY is not supported. Use SELECT or INSERT.")
-        except (OSError, EOFError):
-            # A call is aborted by closing its socket. Otherwise, a server that closes it may have sent the reason
-            # first.
+                raise psycopg.OperationalError
+            yield
+        except psycopg.DataError:
+            raise Failure("SQL and its parameters cannot contain a NUL character.") from None
+        except psycopg.Error:
+            self.is_running = True  # the node may not have noticed
             if self._call.is_aborted:
                 seconds = self._call.database.timeout_seconds
                 raise Failure(f"The call was stopped at its time limit of {seconds:g} s.") from None
-            raise Failure("The connection to the database was lost.", **error or {}) from None
+            raise Failure("The connection to the database was lost.", **self._error or {}) from None
 
-        self.is_running, self.in_block = False, message[1] != b"I"
-        if error is not None:
-            raise StatementError("The database reported an error.", **error)
+    def _receive(self, sql: str, rows_max: int, bytes_max: int, *, stops_early: bool) -> Result:
+        connection, result, received_bytes = self._connection, Result(), 0
+
+        def keep_notice(notice: Diagnostic) -> None:
+            nonlocal received_bytes
+            received_bytes += len(message := notice.message_primary or "")
+            if len(result.notices) < NOTICES_MAX and received_bytes <= bytes_max:
+                result.notices.append(message)
+
+        self.is_running, connection.on_notice = True, keep_notice
+        for part in connection.results():
+            if part.status in (ExecStatus.COPY_IN, ExecStatus.COPY_OUT):
+                raise Failure("COPY is not supported. Use SELECT or INSERT.")
+            if part.status == ExecStatus.FATAL_ERROR:
+                self._error = _report(Diagnostic(part, connection.encoding), sql)
+                continue
+
+            # Every part describes the columns. Each has one row, except for the last, which has the tag.
+            if not result.columns:
+                result.columns = connection.names(part)
+                result.type_oids = [part.ftype(column) for column in range(part.nfields)]
+            if part.status != ExecStatus.SINGLE_TUPLE:
+                result.tag = (part.command_status or b"").decode()
+                continue
+            received_bytes += _row_bytes(part)
+            result.is_cut = len(result.rows) == rows_max or received_bytes > bytes_max
+            if not result.is_cut:
+                result.rows += connection.rows(part)
+            elif stops_early:
+                return result
+
+        self.is_running, self.in_block = False, connection.pgconn.transaction_status != TransactionStatus.IDLE
+        if self._error is not None:
+            raise StatementError("The database reported an error.", **self._error)
         return result
 
-    def _receive(self) -> tuple[bytes, bytes]:
-        header = self._stream.read(5)
-        length = int.from_bytes(header[1:]) - 4
-        if length > MESSAGE_BYTES_MAX:
-            raise Failure(f"A row is larger than {MESSAGE_BYTES_MAX >> 20} MiB. Select a part, such as left(c, 1000).")
-        if len(header) < 5 or len(body := self._stream.read(length)) < length:
-            raise EOFError
-        return header[:1], body
+
+def _row_bytes(part: PGresult) -> int:
+    """Return the size of a single row, with a length word for each value. Raise Failure if it is too large."""
+    size_bytes = sum(4 + len(part.get_value(0, column) or b"") for column in range(part.nfields))
+    if size_bytes > MESSAGE_BYTES_MAX:
+        raise Failure(f"A row is larger than {MESSAGE_BYTES_MAX >> 20} MiB. Select a part, such as left(c, 1000).")
+    return size_bytes
 
 
-def _parse(sql: str) -> tuple[bytes, bytes]:
-    if "\0" in sql:  # it would end the text within the message
-        raise Failure("SQL cannot contain a NUL character.")
-    return b"P", b"\0" + sql.encode() + bytes(3)
-
-
-def _parameter(value: JsonValue) -> bytes:
-    if value is None:
-        return struct.pack("!i", -1)
-    text = (value if isinstance(value, str) else json.dumps(value)).encode()
-    return struct.pack("!i", len(text)) + text
-
-
-def _row(body: bytes) -> list[str | None]:
-    values: list[str | None] = []
-    offset = 2
-    while offset < len(body):
-        (length,) = struct.unpack_from("!i", body, offset)
-        offset += 4 + max(length, 0)
-        values.append(None if length < 0 else body[offset - length : offset].decode(errors="replace"))
-    return values
-
-
-def _report(body: bytes, sql: str) -> Record:
-    """Decode an ErrorResponse or NoticeResponse. `near` is the text at its position, which models cannot count to."""
-    fields = {part[:1].decode(): part[1:].decode(errors="replace") for part in body.split(b"\0")}
-    report: Record = {name: fields[code] for code, name in _ERROR_FIELDS.items() if code in fields}
-    if fields.get("M", "").startswith("cannot insert multiple commands"):
+def _report(error: Diagnostic, sql: str) -> Record:
+    """Return the fields of an error. `near` is the text at its position, which models cannot count to."""
+    fields = {
+        "sqlstate": error.sqlstate,
+        "message": error.message_primary,
+        "detail": error.message_detail,
+        "hint": error.message_hint,
+    }
+    report: Record = {name: value for name, value in fields.items() if value is not None}
+    if (error.message_primary or "").startswith("cannot insert multiple commands"):
         report["hint"] = "Send one statement at a time."
-    if "P" in fields:
-        report["near"] = sql[int(fields["P"]) - 1 :][:40]
+    if error.statement_position:
+        report["near"] = sql[int(error.statement_position) - 1 :][:40]
     return report

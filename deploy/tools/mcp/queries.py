@@ -52,7 +52,7 @@ def query(
                 raise Failure("The profile dsql-strict has no AS OF. `history` shows the earlier versions of rows.")
             literal = "'" + as_of.replace("'", "''") + "'"  # BEGIN takes no parameters
             session.value(f"BEGIN AS OF {f'POSITION {as_of}' if as_of.isdecimal() else f'SYSTEM TIME {literal}'}")
-        return shown(call, session.run(sql, parameters, rows_max=limit))
+        return shown(call, session.run(sql, parameters, rows_max=limit, stops_early=True))
 
 
 def explain(

@@ -83,7 +83,8 @@ def test_hint_for_ssh_needs_no_ssh(tmp_path: Path, monkeypatch: pytest.MonkeyPat
 
 def test_the_package_has_the_extras_and_a_client() -> None:
     names = {Requirement(each).name for each in package._requirements(["boto3"])}
-    assert {"duckdb", "obstore", "pyrage", "boto3"} <= names
+    assert {"duckdb", "obstore", "pyrage", "boto3", "psycopg"} <= names
+    assert not {"locust", "pgcli", "pytest"} & names
     with pytest.raises(package.PackageError, match="has no hashes"):
         package._requirements(["boreal-db"])
 

@@ -26,9 +26,11 @@ import re
 import secrets
 import select
 import shlex
+import socket
 import subprocess
 import sys
 import tempfile
+import threading
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field, replace
@@ -36,8 +38,7 @@ from pathlib import Path
 from typing import Self
 from urllib.parse import quote
 
-from pg8000.exceptions import DatabaseError, InterfaceError
-from pg8000.native import Connection
+import psycopg
 
 __all__ = ["Database", "Node", "NodeError", "database"]
 
@@ -223,16 +224,11 @@ class Node:
 
     def _execute(self, statement: str) -> None:
         # The Unix socket needs no password even with authentication="scram". It is missing if its path is too long.
-        address = (
-            {"unix_sock": str(self._socket)} if self._socket.exists() else {"host": self._host, "port": self._port}
-        )
+        host = str(self._socket.parent.absolute()) if self._socket.exists() else self._host
         try:
-            with Connection(_SUPERUSER, ssl_context=False, timeout=_TIMEOUT_SECONDS, **address) as connection:
-                connection.run(statement)
-        except DatabaseError as error:
-            raise self._error(f"{statement} failed: {error.args[0]['M']}") from error
-        except (InterfaceError, OSError) as error:
-            raise self._error(f"{statement} failed: {error}") from error
+            _run_as_superuser(host, self._port, statement)
+        except psycopg.Error as error:
+            raise self._error(f"{statement} failed: {error.diag.message_primary or error}") from error
 
     def _error(self, message: str) -> NodeError:
         if not self._log.exists():
@@ -252,6 +248,30 @@ def database(**settings: Setting) -> Iterator[Database]:
         else:
             with node.database() as created:
                 yield created
+
+
+def _run_as_superuser(host: str, port: int, statement: str) -> None:
+    """Run a statement within the time limit. Raise psycopg.Error."""
+    # libpq's variables are meant for the test's own connections, so each gets its default. No value disables PGSERVICE.
+    login = {
+        option.keyword.decode(): (option.compiled or b"").decode()
+        for option in psycopg.pq.Conninfo.get_defaults()
+        if option.envvar and option.envvar in os.environb and option.keyword != b"service"
+    }
+    login |= {"host": host, "port": str(port), "user": _SUPERUSER, "dbname": "postgres", "sslmode": "disable"}
+    login |= {"connect_timeout": f"{_TIMEOUT_SECONDS:.0f}", "client_encoding": "UTF8"}
+    with (
+        psycopg.connect(psycopg.conninfo.make_conninfo("", **login), autocommit=True) as connection,
+        socket.socket(fileno=os.dup(connection.fileno())) as own,
+    ):
+        # psycopg would wait forever for a node that hangs.
+        limit = threading.Timer(_TIMEOUT_SECONDS, own.shutdown, [socket.SHUT_RDWR])
+        limit.start()
+        try:
+            connection.execute(statement.encode())
+        finally:
+            limit.cancel()
+            limit.join()
 
 
 def _environment(settings: dict[str, Setting]) -> dict[str, str]:

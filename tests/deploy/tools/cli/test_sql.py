@@ -7,19 +7,25 @@ from __future__ import annotations
 
 import shlex
 import signal
+import socket
 import subprocess
 import sys
 import time
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
+from click.testing import CliRunner
 
+from deploy.hosts.requirements import OMITTED
 from deploy.server.data_directory import lock
 from deploy.tools.cli import discovery
 from deploy.tools.cli.errors import CommandError
-from deploy.tools.cli.sql_client import PrintingClient
+from deploy.tools.cli.main import main
+from deploy.tools.cli.sql import run_statements
+from deploy.tools.cli.sql_client import Client, PrintingClient
 from deploy.tools.cli.target import Target, from_parameters
 from deploy.tools.sql_scripts import statements
 from loadtest.postgresql import client
@@ -190,6 +196,52 @@ def test_the_check_of_a_guessed_port_prints_nothing(server: Server, capsys: pyte
     with PrintingClient(Target(port=server.port, is_guess=True), is_plain=True) as guessed:
         assert guessed.execute("SELECT 1", ())
     assert capsys.readouterr().out == "1\n"
+
+
+def test_a_statement_is_not_cut_off_at_a_nul_character(server: Server) -> None:
+    done = sql(server, given="CREATE TABLE kept AS SELECT 1 AS n;\nDELETE FROM kept\0 WHERE false;")
+    assert (done.returncode, done.stderr.splitlines()[0]) == (1, "Error: SQL cannot contain a NUL character")
+    assert sql(server, "--plain", "-c", "TABLE kept").stdout == "1\n"
+
+
+def test_variables_do_not_affect_a_named_node(server: Server) -> None:
+    variables = (
+        "PGHOSTADDR=192.0.2.1 PGSSLMODE=verify-full PGREQUIREAUTH=md5 PGOPTIONS=-cx PGTARGETSESSIONATTRS=standby"
+    )
+    assert paste(f"{variables} {BOREAL} sql --socket {server.data} --plain -c 'SELECT 1'").stdout == "1\n"
+
+
+def test_parameters_arrive_unchanged_and_take_precedence(server: Server) -> None:
+    value = "two  words\\ -c a.c=1\t'\\"
+    with Client(Target(port=server.port, options="-c a.b=theirs"), parameters={"a.b": value}) as connection:
+        assert connection.run("SELECT current_setting('a.b'), current_setting('a.c', true)") == [[value, None]]
+
+
+def test_a_wait_for_a_silent_server_ends(server: Server) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as silent, pytest.raises(CommandError, match="timed out"):
+        Client(Target(port=silent.getsockname()[1], connect_timeout=1))
+    with Client(Target(port=server.port)) as connection:
+        connection.timeout_seconds = 0.01
+        with pytest.raises(TimeoutError):
+            connection.run("SELECT pg_sleep(999)")
+
+
+def test_without_locust_and_pgcli(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in OMITTED:
+        monkeypatch.setitem(sys.modules, name, None)
+    assert "needs Locust" in CliRunner().invoke(main, ["load", "--data", str(server.data)]).stderr
+    assert CliRunner().invoke(main, ["sql", "--data", str(server.data), "--plain", "-c", "SELECT 1"]).stdout == "1\n"
+    for stream in ("stdin", "stdout"):
+        monkeypatch.setattr(sys, stream, Mock(isatty=lambda: True))
+    with pytest.raises(CommandError, match="needs pgcli"):
+        run_statements(Target(port=server.port), [], plain=False)
+
+
+def test_a_server_starts_without_the_driver() -> None:
+    modules = (
+        "deploy.tools.cli.main, deploy.server.node.server, deploy.control.service.server, deploy.control.fleet.host"
+    )
+    subprocess.run([sys.executable, "-c", f"import sys, {modules}; assert 'psycopg' not in sys.modules"], check=True)
 
 
 def test_a_fatal_error_is_printed(server: Server) -> None:

@@ -168,7 +168,8 @@ def test_a_host_package_has_the_locked_versions_and_the_commit(scripts: Path, tm
         tar.extractall(tmp_path / "unpacked", (each for each in tar if each.isfile()))
     (libraries,) = tmp_path.glob("unpacked/*/lib/*/site-packages")
     versions = {canonicalize_name(each.name): each.version for each in distributions(path=[str(libraries)])}
-    assert {"duckdb", "obstore", "pyrage", "boto3", "botocore"} <= versions.keys()
+    assert {"duckdb", "obstore", "pyrage", "boto3", "botocore", "psycopg-binary"} <= versions.keys()
+    assert not {"locust", "gevent", "flask", "pgcli", "prompt-toolkit", "pg8000"} & versions.keys()
     locked = set((ROOT / package.LOCK).read_text().split())
     assert {f"{name}=={version}" for name, version in versions.items()} <= locked
     assert commit() in run(sys.executable, "-S", "-m", "deploy.cli", "--version", cwd=libraries)
