@@ -2,12 +2,13 @@
 
 Source: botocore's model `dsql/2018-05-10`. The protocol is REST with JSON. A POST has its parameters in the path and
 the body, any other request in the path and the query. Each request class has the name of its operation.
+CONTRIBUTING.md lists the steps to add one.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Annotated, Any, Literal, NamedTuple, TypeVar
 
 import msgspec
@@ -78,6 +79,36 @@ class Shape(msgspec.Struct, frozen=True, rename="camel", forbid_unknown_fields=T
     """A structure of the model. A member that the model gains later is refused, never ignored."""
 
 
+class Operation(NamedTuple):
+    """The route of an operation, and its request class."""
+
+    method: str
+    path: str
+    request: type[Shape]
+
+
+OPERATIONS: dict[str, Operation] = {}
+"""DSQL's operations (`operations.py`), by name. `route` fills this and the next tables."""
+OWN_OPERATIONS: dict[str, Operation] = {}
+"""The operations that DSQL lacks (`named_clusters.py`)."""
+POLLED_OPERATIONS: dict[str, Operation] = {}
+"""The console repeats these, so they wait for no quorum, and are audited once a minute for each caller."""
+BILL_OPERATIONS: dict[str, Operation] = {}
+"""The operations that `ledger.py` answers."""
+
+Request = TypeVar("Request", bound=Shape)
+
+
+def route(table: dict[str, Operation], method: str, path: str) -> Callable[[type[Request]], type[Request]]:
+    """Return a decorator that enters a request class in a table. A GET operation must change nothing."""
+
+    def enter(request: type[Request]) -> type[Request]:
+        table[request.__name__] = Operation(method, path, request)
+        return request
+
+    return enter
+
+
 class Timespec(Shape, frozen=True):
     seconds: Annotated[int, _SECONDS]
     nanoseconds: Annotated[int, Meta(ge=0, le=999_999_999)] = 0
@@ -120,6 +151,7 @@ class MultiRegionProperties(Shape, frozen=True):
             raise ValueError("witnessRegion and clusters require that multiRegionEnabled is not false")
 
 
+@route(OPERATIONS, "POST", "/cluster")
 class CreateCluster(Shape, frozen=True):
     multi_region_properties: MultiRegionProperties | msgspec.UnsetType = msgspec.UNSET
     deletion_protection_enabled: bool = True
@@ -132,6 +164,7 @@ class CreateCluster(Shape, frozen=True):
     client_token: ClientToken | None = None
 
 
+@route(OPERATIONS, "GET", "/cluster")
 class ListClusters(Shape, frozen=True):
     max_results: Annotated[int, Meta(ge=1, le=100)] = 100
     next_token: ClusterId | None = None
@@ -149,10 +182,12 @@ class ByArn(Shape, frozen=True):
     resource_arn: Arn
 
 
+@route(OPERATIONS, "GET", "/cluster/{identifier}")
 class GetCluster(ById, frozen=True):
     pass
 
 
+@route(OPERATIONS, "POST", "/cluster/{identifier}")
 class UpdateCluster(ById, frozen=True):
     multi_region_properties: MultiRegionProperties | msgspec.UnsetType = msgspec.UNSET
     deletion_protection_enabled: bool | None = None
@@ -161,18 +196,22 @@ class UpdateCluster(ById, frozen=True):
     client_token: ClientToken | None = None
 
 
+@route(OPERATIONS, "DELETE", "/cluster/{identifier}")
 class DeleteCluster(ById, frozen=True):
     client_token: ClientToken | None = None
 
 
+@route(OPERATIONS, "GET", "/clusters/{identifier}/vpc-endpoint-service-name")
 class GetVpcEndpointServiceName(ById, frozen=True):
     pass
 
 
+@route(OPERATIONS, "GET", "/cluster/{identifier}/policy")
 class GetClusterPolicy(ById, frozen=True):
     pass
 
 
+@route(OPERATIONS, "POST", "/cluster/{identifier}/policy")
 class PutClusterPolicy(ById, frozen=True):
     policy: PolicyDocument
     bypass_policy_lockout_safety_check: bool = False
@@ -180,19 +219,23 @@ class PutClusterPolicy(ById, frozen=True):
     client_token: ClientToken | None = None
 
 
+@route(OPERATIONS, "DELETE", "/cluster/{identifier}/policy")
 class DeleteClusterPolicy(ById, frozen=True):
     expected_policy_version: PolicyVersion | None = None
     client_token: ClientToken | None = None
 
 
+@route(OPERATIONS, "GET", "/tags/{resourceArn}")
 class ListTagsForResource(ByArn, frozen=True):
     pass
 
 
+@route(OPERATIONS, "POST", "/tags/{resourceArn}")
 class TagResource(ByArn, frozen=True):
     tags: Tags
 
 
+@route(OPERATIONS, "DELETE", "/tags/{resourceArn}")
 class UntagResource(ByArn, frozen=True):
     tag_keys: Annotated[list[TagKey], Meta(max_length=TAGS_MAX)] = []  # an empty list leaves no trace in a query
 
@@ -212,6 +255,7 @@ class OnStreams(ById, frozen=True):
     identifier: ClusterId = msgspec.field(name="clusterIdentifier")
 
 
+@route(OPERATIONS, "POST", "/stream/{clusterIdentifier}")
 class CreateStream(OnStreams, frozen=True):
     target_definition: TargetDefinition
     ordering: Literal["UNORDERED"]
@@ -220,20 +264,24 @@ class CreateStream(OnStreams, frozen=True):
     client_token: ClientToken | None = None
 
 
+@route(OPERATIONS, "GET", "/stream/{clusterIdentifier}")
 class ListStreams(OnStreams, frozen=True):
     max_results: Annotated[int, Meta(ge=1, le=100)] = 10
     next_token: StreamId | None = None
 
 
+@route(OPERATIONS, "GET", "/stream/{clusterIdentifier}/{streamIdentifier}")
 class GetStream(OnStreams, frozen=True):
     stream_identifier: StreamId
 
 
+@route(OPERATIONS, "DELETE", "/stream/{clusterIdentifier}/{streamIdentifier}")
 class DeleteStream(OnStreams, frozen=True):
     stream_identifier: StreamId
     client_token: ClientToken | None = None
 
 
+@route(OWN_OPERATIONS, "POST", "/named-cluster")
 class CreateNamedCluster(Shape, frozen=True):
     name: str
     multi_region: bool = False
@@ -252,87 +300,53 @@ class CreateNamedCluster(Shape, frozen=True):
             raise ValueError("target requires source")
 
 
+@route(OWN_OPERATIONS, "GET", "/named-cluster")
 class ListNamedClusters(Shape, frozen=True):
     next_token: ClusterId | None = None
 
 
+@route(OWN_OPERATIONS, "GET", "/named-cluster/{name}")
 class GetNamedCluster(Shape, frozen=True):
     name: Name
 
 
+@route(OWN_OPERATIONS, "DELETE", "/named-cluster/{name}")
 class DeleteNamedCluster(Shape, frozen=True):
     name: Name
     force: bool = False
 
 
+# The audit log omits the response only for a GET, and this one contains a password.
+@route(OWN_OPERATIONS, "GET", "/named-cluster/{name}/url")
 class GetClusterUrl(Shape, frozen=True):
     name: Name
     region: Annotated[str, Meta(max_length=50)] = ""
 
 
+@route(OWN_OPERATIONS, "POST", "/named-cluster/{name}/password")
 class ResetClusterPassword(Shape, frozen=True):
     name: Name
 
 
+@route(POLLED_OPERATIONS, "GET", "/overview")
 class GetOverview(ListNamedClusters, frozen=True):
     pass
 
 
+@route(POLLED_OPERATIONS, "GET", "/overview/{identifier}")
 class GetClusterStatus(Shape, frozen=True):
     identifier: ClusterId
 
 
+@route(BILL_OPERATIONS, "GET", "/bill")
 class GetBill(Shape, frozen=True):
     month: Annotated[str, Meta(pattern=r"^[0-9]{4}-(0[1-9]|1[0-2])\Z")] | None = None
     account: AccountId | None = None
     hourly: bool = False
 
 
-class Operation(NamedTuple):
-    """The route of an operation, and its request class."""
-
-    method: str
-    path: str
-    request: type[Shape]
-
-
-OPERATIONS = {
-    "CreateCluster": Operation("POST", "/cluster", CreateCluster),
-    "ListClusters": Operation("GET", "/cluster", ListClusters),
-    "GetCluster": Operation("GET", "/cluster/{identifier}", GetCluster),
-    "UpdateCluster": Operation("POST", "/cluster/{identifier}", UpdateCluster),
-    "DeleteCluster": Operation("DELETE", "/cluster/{identifier}", DeleteCluster),
-    "GetVpcEndpointServiceName": Operation(
-        "GET", "/clusters/{identifier}/vpc-endpoint-service-name", GetVpcEndpointServiceName
-    ),
-    "GetClusterPolicy": Operation("GET", "/cluster/{identifier}/policy", GetClusterPolicy),
-    "PutClusterPolicy": Operation("POST", "/cluster/{identifier}/policy", PutClusterPolicy),
-    "DeleteClusterPolicy": Operation("DELETE", "/cluster/{identifier}/policy", DeleteClusterPolicy),
-    "ListTagsForResource": Operation("GET", "/tags/{resourceArn}", ListTagsForResource),
-    "TagResource": Operation("POST", "/tags/{resourceArn}", TagResource),
-    "UntagResource": Operation("DELETE", "/tags/{resourceArn}", UntagResource),
-    "CreateStream": Operation("POST", "/stream/{clusterIdentifier}", CreateStream),
-    "ListStreams": Operation("GET", "/stream/{clusterIdentifier}", ListStreams),
-    "GetStream": Operation("GET", "/stream/{clusterIdentifier}/{streamIdentifier}", GetStream),
-    "DeleteStream": Operation("DELETE", "/stream/{clusterIdentifier}/{streamIdentifier}", DeleteStream),
-}
-NAMED_OPERATIONS = {
-    "CreateNamedCluster": Operation("POST", "/named-cluster", CreateNamedCluster),
-    "ListNamedClusters": Operation("GET", "/named-cluster", ListNamedClusters),
-    "GetNamedCluster": Operation("GET", "/named-cluster/{name}", GetNamedCluster),
-    "DeleteNamedCluster": Operation("DELETE", "/named-cluster/{name}", DeleteNamedCluster),
-    # The audit log omits the response only for a GET, and this one contains a password.
-    "GetClusterUrl": Operation("GET", "/named-cluster/{name}/url", GetClusterUrl),
-    "ResetClusterPassword": Operation("POST", "/named-cluster/{name}/password", ResetClusterPassword),
-}
-"""The operations that DSQL lacks (`named_clusters.py`)."""
-POLLED_OPERATIONS = {
-    "GetOverview": Operation("GET", "/overview", GetOverview),
-    "GetClusterStatus": Operation("GET", "/overview/{identifier}", GetClusterStatus),
-}
-"""The console repeats these, so they wait for no quorum, and are audited once a minute for each caller."""
-ALL_OPERATIONS = OPERATIONS | NAMED_OPERATIONS | POLLED_OPERATIONS
-BILL_OPERATIONS = {"GetBill": Operation("GET", "/bill", GetBill)}
+ALL_OPERATIONS = OPERATIONS | OWN_OPERATIONS | POLLED_OPERATIONS
+"""The operations that `NamedClusters.call` gets."""
 
 
 class Unsupported(NamedTuple):

@@ -142,6 +142,8 @@ def _settings_table(models: Sequence[type[msgspec.Struct]], command: click.Comma
     for field in (field for model in models for field in msgspec.structs.fields(model)):
         if (field.name in STABLE_SETTINGS) != stable:
             continue
+        if field.name not in meanings:
+            raise ValueError(f"describe the setting {field.name} under Attributes in the docstring of its class")
         # Only a fleet gives these to a node, so the node's own reference omits them.
         if field.name in FLEET_SETTINGS and models is SECTIONS:
             continue

@@ -40,10 +40,10 @@ ACTIONS = tuple(f"dsql:{name}" for name in (
     "GetBill",
     "GetFleet",  # shows the hosts in the console, but only to a key of DEFAULT_ACCOUNT
     "GetStack", "UpdateStack", "LookupEvents",  # CloudFormation and CloudTrail
+    "CreateStream", "GetStream", "ListStreams", "DeleteStream", "PutMultiRegionProperties", "PutWitnessRegion",
+    "AddPeerCluster", "RemovePeerCluster", "StartBackupJob", "GetBackupJob", "StartRestoreJob", "GetRestoreJob",
     # Boreal has no operation that needs the rest, but a policy that was written for DSQL may name them.
-    "CreateStream", "GetStream", "ListStreams", "UpdateStream", "DeleteStream", "PutMultiRegionProperties",
-    "PutWitnessRegion", "AddPeerCluster", "RemovePeerCluster", "StartBackupJob", "GetBackupJob", "StopBackupJob",
-    "StartRestoreJob", "GetRestoreJob", "StopRestoreJob", "InjectError",
+    "UpdateStream", "StopBackupJob", "StopRestoreJob", "InjectError",
 ))  # fmt: skip
 
 ISSUER_PATTERN = r"(https://[\w.:\[\]-]+|http://(localhost|127\.0\.0\.1)(:\d+)?)(/[!-~]*)?"

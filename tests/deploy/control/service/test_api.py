@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import http.client
+import inspect
 import json
 import re
 import shlex
@@ -26,8 +27,9 @@ from botocore.exceptions import ClientError
 from botocore.model import Shape
 from click.testing import CliRunner
 
-from deploy.control.service.model import OPERATIONS, UNSUPPORTED_MEMBERS
+from deploy.control.service.model import ALL_OPERATIONS, BILL_OPERATIONS, OPERATIONS, UNSUPPORTED_MEMBERS, ByArn, ById
 from deploy.control.service.settings import ServiceSettings
+from deploy.tools.cli import reference
 from deploy.tools.cli.main import main
 from frontend.wire.auth.access_keys import ACTIONS
 from frontend.wire.auth.sigv4 import sign_request
@@ -390,8 +392,21 @@ def test_the_command_line(service: Service, tmp_path: Path) -> None:
     assert "status: DELETING" in run("delete-cluster", cluster, "--force", data=False)
 
 
-def test_every_operation_is_a_known_action() -> None:
-    assert {f"dsql:{name}" for name in OPERATIONS} <= set(ACTIONS)
+def test_every_checked_action_is_known() -> None:
+    """Otherwise no key or policy could name the action. `frontend` has the list, and cannot import the operations."""
+    checked = {name for name, each in ALL_OPERATIONS.items() if issubclass(each.request, ById | ByArn)}
+    for file in Path(inspect.getfile(ById)).parents[1].rglob("*.py"):
+        checked.update(re.findall(r'(?:require|may|_find)\([^()"]*"([A-Z][a-z]+[A-Z]\w+)"', file.read_text("utf-8")))
+    assert {"GetBill", "DbConnectAdmin"} <= checked  # the search finds the checks
+    missing = {f"dsql:{name}" for name in (*OPERATIONS, *checked)}.difference(ACTIONS)
+    assert not missing, "add these to ACTIONS in frontend/wire/auth/access_keys.py"
+
+
+def test_every_operation_is_documented() -> None:
+    page = (reference.DIRECTORY / "api.md").read_text("utf-8")
+    for name, (method, path, _) in (ALL_OPERATIONS | BILL_OPERATIONS).items():
+        request = f"{method} {path}".replace("{name}", "NAME").replace("{identifier}", "ID")
+        assert f"`{name if name in OPERATIONS else request}`" in page, "add a row to docs/reference/api.md"
 
 
 def test_commands_follow_the_exported_variables(

@@ -292,7 +292,7 @@ CASES: dict[str, Callable[[Scene, contextlib.ExitStack], str]] = {
 def test_every_operation_has_a_case() -> None:
     found = {("dsql", name) for name in ALL_OPERATIONS}
     found |= {(each.name, name) for each in server._aws_services(Mock(), Mock(), Mock()) for name in each.operations}
-    assert found == {(service, name) for service in API_CASES for name in API_CASES[service]}
+    assert found == {(service, name) for service in API_CASES for name in API_CASES[service]}, "update API_CASES"
 
 
 @pytest.fixture(scope="module")
