@@ -209,7 +209,7 @@ class PrintingClient(Client):
             elif result.status == ExecStatus.COPY_OUT:
                 sys.stdout.buffer.writelines(self.receive_copy_data())
             elif result.status == ExecStatus.FATAL_ERROR:
-                # The error is printed at once, because the server closes the connection after a fatal one.
+                # The error is printed immediately, because the server closes the connection after a fatal one.
                 _report(Diagnostic(result, self.encoding), text)
                 has_failed = True
             elif result.status != ExecStatus.EMPTY_QUERY and not follows_copy_out:  # its tag would spoil the data
