@@ -4,6 +4,7 @@
     any host ──ROWS──▶ any host whose presence shows a later version
 
 A commit succeeds only if there has been none since its base version, so decisions on all hosts are serializable.
+Until a second host joins there is no system cluster, and a commit is a write to the only host's own file.
 
 After old disk images, a copy may have changes that the system cluster has lost. They are committed again if there has
 been no other change. Otherwise the host sets its copy aside, and takes the system cluster's.
@@ -15,15 +16,13 @@ import asyncio
 import contextlib
 import logging
 import random
+import sqlite3
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar
 from pathlib import Path
 from typing import TypeVar
-
-from pg8000.exceptions import DatabaseError, InterfaceError
-from pg8000.native import Connection
 
 from deploy.control.fleet.links import Links, Unavailable
 from deploy.control.fleet.state import DIGEST_KEY, PAGE_ROWS, Changes, Digest, Row, State
@@ -58,6 +57,12 @@ Result = TypeVar("Result")
 
 class Conflict(Exception):
     """The state has changed since a transaction read it."""
+
+
+class DiskFull(Unavailable):
+    """The only host of a fleet has no room for a commit, which has not happened."""
+
+    next_step = "Free disk space, or delete a cluster."
 
 
 class _Differs(Unavailable):
@@ -110,10 +115,8 @@ class Control:
         reason = "none of its hosts has answered"
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(REFRESH_SECONDS_MAX):
-                while True:
-                    system = self.state.placements.get(SYSTEM)
-                    hosts = [node.host for node in system.nodes if node.state != "joining"] if system else []
-                    for host in sorted(filter(self._links.is_up, hosts), key=lambda each: each != self._server):
+                while not self._commits_locally:
+                    for host in self._system_hosts():
                         try:
                             await self._refresh_from(host)
                         except Unavailable as error:
@@ -122,7 +125,21 @@ class Control:
                             self._server = host
                             return
                     await asyncio.sleep(_PAUSE_SECONDS)
+                return
         raise Unavailable(f"the fleet's system cluster is unavailable: {reason}")
+
+    @property
+    def _commits_locally(self) -> bool:
+        # An old disk image may believe that it is alone, until a host that has joined later connects to it.
+        return self.state.is_alone and len(self._links.present) == 1
+
+    def _system_hosts(self) -> list[str]:
+        """Return the working hosts that may have a member of the system cluster, starting with the last one used."""
+        if (system := self.state.placements.get(SYSTEM)) is not None:
+            hosts = [node.host for node in system.nodes if node.state != "joining"]
+        else:
+            hosts = [name for name in self._links.present if name != self._links.name and self.state.is_alone]
+        return sorted(filter(self._links.is_up, hosts), key=lambda each: each != self._server)
 
     async def transact(self, work: Callable[[], Awaitable[Result]]) -> Result:
         """Run `work` on a current copy, and again whenever its one call of `commit` conflicts.
@@ -157,16 +174,34 @@ class Control:
 
     async def commit(self, changes: Changes) -> None:
         """Commit the changes of the function that `transact` is running, and apply them to the copy."""
-        if changes:
-            host, rows = self._server, self.state.encode(_base.get() + 1, changes)
-            if all(row.body for row in rows):  # a deletion is never throttled
-                self._accounts.charge_change(sum(len(row.body) for row in rows))
-            rows.append(Row(rows[0].version, DIGEST_KEY, str(self.state.digest.value_with(rows))))
-            is_committed, version = await self._links.call(host, _COMMIT, (_base.get(), rows))
-            if not is_committed:
-                await self._fetch(host, version)
+        if not changes:
+            return
+        host, base = self._server, _base.get()
+        rows = self.state.encode(base + 1, changes)
+        if all(row.body for row in rows):  # a deletion is never throttled
+            self._accounts.charge_change(sum(len(row.body) for row in rows))
+        rows.append(Row(rows[0].version, DIGEST_KEY, str(self.state.digest.value_with(rows))))
+
+        if self._commits_locally:
+            await asyncio.shield(self._commit_locally(base, rows))
+            return
+        is_committed, version = await self._links.call(host, _COMMIT, (base, rows))
+        if not is_committed:
+            await self._fetch(host, version)
+            raise Conflict
+        await self._apply(rows)
+
+    async def _commit_locally(self, base: int, rows: list[Row]) -> None:
+        """Commit to this host's file. It must not be canceled, which would leave the file ahead of the memory."""
+        async with self._applying:
+            if self.state.version != base:
                 raise Conflict
-            await self._apply(rows)
+            try:
+                await self.state.apply(rows)
+            except sqlite3.Error as error:
+                kind = DiskFull if error.sqlite_errorcode == sqlite3.SQLITE_FULL else Unavailable
+                raise kind(f"could not store the fleet's state: {error}") from error
+            self._announce(rows)
 
     async def change(self, decide: Callable[[], Changes]) -> None:
         """Commit what `decide` returns for a current copy, unless it finds nothing to do in the present copy."""
@@ -309,14 +344,20 @@ class Control:
 
 def _run_sql(data: Path, seed: list[Row], base: int, rows: list[Row], first_version: int) -> tuple[bool, list[Row]]:
     """Commit rows if the version is `base`. Return whether it was, and all rows from `first_version` on."""
+    # A fleet of one host never gets here, and saves the driver's start time and memory.
+    import psycopg
+
+    from deploy.server.sql_connection import LoginRejected, SqlConnection
+
     control = read_control_file(data)
     if not control.pg_port:
         raise Unavailable("its member is waiting for a quorum")
     try:
-        with (
-            system.short_path(data / f".s.PGSQL.{control.pg_port}") as path,
-            Connection("postgres", unix_sock=path, timeout=SQL_SECONDS_MAX, ssl_context=False) as connection,
-        ):
+        connection = SqlConnection(SQL_SECONDS_MAX)
+        with system.short_path(data / f".s.PGSQL.{control.pg_port}") as path:
+            login = {"user": "postgres", "dbname": "postgres", "sslmode": "disable"}
+            connection.open({"host": str(Path(path).parent), "port": str(control.pg_port), **login})
+        with connection:
             connection.run("BEGIN")
             if seed:
                 connection.run("CREATE TABLE records (version bigint, key text PRIMARY KEY, body text)")
@@ -329,19 +370,22 @@ def _run_sql(data: Path, seed: list[Row], base: int, rows: list[Row], first_vers
             is_committed = bool(rows and connection.run(advance))
             for row in seed + (rows if is_committed else []):
                 connection.run(
-                    "INSERT INTO records VALUES (:version, :key, :body) "
+                    "INSERT INTO records VALUES ($1, $2, $3) "
                     "ON CONFLICT (key) DO UPDATE SET version = excluded.version, body = excluded.body",
-                    **row._asdict(),
+                    str(row.version),
+                    row.key,
+                    row.body,
                 )
             later = connection.run(f"SELECT * FROM records WHERE version >= {first_version:d} ORDER BY version")
             connection.run("COMMIT")
-            return is_committed, [Row(*each) for each in later]
-    except DatabaseError as error:
-        fields = error.args[0]
-        if fields["C"] == "42P01":
+            return is_committed, [Row(int(version), key, body) for version, key, body in later]
+    except LoginRejected as error:
+        raise Unavailable(str(error)) from error
+    except psycopg.Error as error:
+        if error.sqlstate == "42P01":
             raise _NotSeeded from error
-        if fields["C"] == "40001" and rows:
+        if error.sqlstate == "40001" and rows:
             raise Conflict from error
-        raise Unavailable(fields["M"]) from error
-    except InterfaceError as error:
+        raise Unavailable(error.diag.message_primary or "its member does not respond") from error
+    except OSError as error:
         raise Unavailable("its member does not respond") from error

@@ -137,7 +137,7 @@ def test_the_drivers_accept_the_timeouts_of_a_url(service: Service, tmp_path: Pa
     with psycopg.connect(url) as session:
         assert limits_of(session.fileno()) == (10_000, 5, 1)
     with closing(Client(from_parameters(parse_url(url)))) as client:
-        assert limits_of(client._usock.fileno()) == (10_000, 5, 1)
+        assert limits_of(client.pgconn.socket) == (10_000, 5, 1)
     for driver in ("psycopg", "psycopg2"):
         engine = sqlalchemy.create_engine(url.replace("://", f"+{driver}://"), poolclass=sqlalchemy.NullPool)
         with engine.connect() as connection:
@@ -289,7 +289,7 @@ def test_passwords_with_isolated_accounts() -> None:
                 assert query(url, "TABLE t") == [(1,)]
                 with pytest.raises(psycopg.OperationalError, match="password authentication failed"):
                     query(url, "SELECT", password=urlsplit(old).password)
-            assert not (service.directory / "passwords.key").stat().st_mode & 0o077
+            assert not (service.directory / "fleet.key").stat().st_mode & 0o077
 
 
 @pytest.mark.release

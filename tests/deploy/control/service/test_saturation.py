@@ -27,7 +27,7 @@ import pytest
 from botocore import xform_name
 from botocore.exceptions import ClientError
 
-from deploy.control.service import server
+from deploy.control.fleet import server
 from deploy.control.service.client import ServiceError
 from deploy.control.service.model import ALL_OPERATIONS
 from deploy.server.backup.encryption import EncryptingTarget
@@ -292,7 +292,7 @@ CASES: dict[str, Callable[[Scene, contextlib.ExitStack], str]] = {
 def test_every_operation_has_a_case() -> None:
     found = {("dsql", name) for name in ALL_OPERATIONS}
     found |= {(each.name, name) for each in server._aws_services(Mock(), Mock(), Mock()) for name in each.operations}
-    assert found == {(service, name) for service in API_CASES for name in API_CASES[service]}
+    assert found == {(service, name) for service in API_CASES for name in API_CASES[service]}, "update API_CASES"
 
 
 @pytest.fixture(scope="module")
