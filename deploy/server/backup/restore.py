@@ -199,13 +199,13 @@ def _check_storage_nodes(node: NodeSettings, storage_nodes: Collection[str]) -> 
         raise BackupError(f"{node.name} is a gateway, which keeps no data: start it without a restore")
     if node.kind == "storage node" and node.name not in storage_nodes:
         raise BackupError(
-            f"{node.name} is not in --storage-nodes: add it there on every host, or start it without a restore"
+            f"{node.name} is not in storage_nodes: add it there on every host, or start it without a restore"
         )
     if node.kind == "member without tables" and not storage_nodes:
-        raise BackupError(f"{node.name} has no tables: name the nodes that restore them with --storage-nodes")
+        raise BackupError(f"{node.name} has no tables: name the nodes that restore them with storage_nodes")
     if node.has_all_tables and storage_nodes:
         raise BackupError(
-            f"{node.name} restores all tables itself: omit --storage-nodes, and start storage nodes without a restore"
+            f"{node.name} restores all tables itself: omit storage_nodes, and start storage nodes without a restore"
         )
 
 

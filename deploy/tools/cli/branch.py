@@ -22,7 +22,7 @@ from deploy.tools.cli.options import become_account, directory_option, json_opti
 
 @click.command()
 @click.argument("directory", type=click.Path(path_type=Path, file_okay=False))
-@directory_option("--from", "source", help="Directory of a running node, of a full member, or of a local cluster.")
+@directory_option("--from", "source", help="Directory of a running node or of a full member.")
 @click.option("--kms-key", metavar="URI", help="Encrypt the branch with this key [default: the source's].")
 @json_option
 def branch(directory: Path, source: Path | None, kms_key: str | None, as_json: bool) -> None:

@@ -56,7 +56,7 @@ _ERRNO_HINTS = {
     (errno.EIO,): "Check the disk and the kernel log (dmesg).",
     (errno.EADDRINUSE,): (
         "Stop the program that uses the port (`ss -ltnp` names it), or choose other ports with --pg-port and "
-        "--http-port, or with --base-port for a new local cluster."
+        "--http-port."
     ),
     (errno.EADDRNOTAVAIL,): "Use an address of this host, such as 127.0.0.1.",
     (errno.ECONNREFUSED, errno.ECONNRESET, errno.EHOSTUNREACH, errno.ENETUNREACH): _RUNNING_HINT,

@@ -85,9 +85,7 @@ def show(url: str | None, limit: int, **connection: Any) -> None:
     metavar="TIME",
     help="`now`, or a time such as 2026-01-31T12:00:00Z. Without it, the command waits for the latest erasure.",
 )
-@directory_option(
-    "--data", help="Directory of a running node, of a member that is not a witness, or of a local cluster."
-)
+@directory_option("--data", help="Directory of a running node, or of a member that is not a witness.")
 @cluster_option
 @click.option("--expire-slots", is_flag=True, help="Invalidate the slots and webhooks that need older changes.")
 @click.option(

@@ -313,8 +313,8 @@ def test_storage_nodes_share_the_ranges(history: History, pruned: Path, tmp_path
     ("name", "role", "names", "message"),
     [
         ("n1", "journal", (), "name the nodes that restore them"),
-        ("n1", "journal,storage,frontend", ("s1",), "omit --storage-nodes"),
-        ("s3", "storage", ("s1",), "s3 is not in --storage-nodes"),
+        ("n1", "journal,storage,frontend", ("s1",), "omit storage_nodes"),
+        ("s3", "storage", ("s1",), "s3 is not in storage_nodes"),
         ("g1", "frontend", ("s1",), "keeps no data"),
     ],
 )
