@@ -20,8 +20,8 @@ def recover(data: Path, config_file: Path | None, yes: bool) -> None:
     """Turn the data directory of a cluster's member into that of a single node.
 
     The directory keeps its tables and their history, and cannot rejoin its cluster. Transactions that had not reached
-    this member are missing. A member that has no tables only completes its journal, which you can then back up and
-    restore. See docs/guides/backups.md#opening-one-members-files.
+    this member are missing. A member that has no tables only completes its journal, which you can then add to an
+    existing backup. See docs/guides/backups.md#opening-one-members-files.
     """
     from deploy.server.node.recovery import recover_member
 
@@ -36,4 +36,4 @@ def recover(data: Path, config_file: Path | None, yes: bool) -> None:
     if recover_member(config, confirm):
         click.echo(f"the directory is now that of a single node: {program()} start{data_option(data)}")
     else:
-        click.echo("the journal is complete, but there are no tables: take a backup of this directory and restore it")
+        click.echo("the journal is complete, but there are no tables: add it to an existing backup, and restore that")

@@ -67,7 +67,7 @@ def test_a_witness_completes_the_backup(tmp_path: Path) -> None:
         cluster.kill("n3")
     finally:
         cluster.stop()
-    assert "take a backup" in boreal("node", "recover", "--yes", "--data", cluster.data("n3"))
+    assert "existing backup" in boreal("node", "recover", "--yes", "--data", cluster.data("n3"))
     boreal("data", "backup", tmp_path / "backup", "--data", cluster.data("n3"))
     boreal("data", "restore", tmp_path / "backup", "--data", (node := Server(tmp_path / "restored")).data)
     with node:
@@ -75,13 +75,15 @@ def test_a_witness_completes_the_backup(tmp_path: Path) -> None:
 
 
 @pytest.mark.release
-def test_the_whole_journal_of_a_member_without_tables_restores_them(tmp_path: Path) -> None:
+def test_a_member_without_tables_completes_the_backup(tmp_path: Path) -> None:
     with ScaleOut(tmp_path / "cluster", storage_nodes=1) as cluster:
-        run(cluster.gateways[0].dsn, "CREATE TABLE t AS SELECT generate_series(1, 100) AS n")
+        run(cluster.gateways[0].dsn, "CREATE TABLE t AS SELECT generate_series(1, 99) AS n")
+        boreal("data", "backup", tmp_path / "backup", "--data", cluster.members[0].data)
+        run(cluster.gateways[0].dsn, "INSERT INTO t VALUES (100)")
         assert cluster.stop() == 0
     with pytest.raises(RuntimeError, match="Only a fleet runs storage nodes"):
         Server(cluster.storage_nodes[0].directory).start()
-    assert "take a backup" in boreal("node", "recover", "--yes", "--data", cluster.members[0].data)
+    assert "existing backup" in boreal("node", "recover", "--yes", "--data", cluster.members[0].data)
     boreal("data", "backup", tmp_path / "backup", "--data", cluster.members[0].data)
     boreal("data", "restore", tmp_path / "backup", "--data", (node := Server(tmp_path / "restored")).data)
     with node:
