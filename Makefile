@@ -44,9 +44,9 @@ $(VENV)/.run-ready: $(VENV)/.pip-ready
 EXTRAS := all
 install: $(VENV)/.pip-ready
 	$(INSTALL_BOREAL) .
-	$(PIP_INSTALL) --require-hashes packaging
+	$(PIP_INSTALL) --require-hashes --no-warn-conflicts packaging
 	$(BIN)/python -B -m deploy.hosts.requirements $(EXTRAS) > $(VENV)/requirements.txt
-	$(PIP_INSTALL) --require-hashes -r $(VENV)/requirements.txt
+	$(PIP_INSTALL) --require-hashes --no-warn-conflicts -r $(VENV)/requirements.txt
 
 # uv is faster than pip, but does not read pip's configuration. To use an index other than PyPI, set
 # UV_DEFAULT_INDEX, or run `make test UV=false`, which leaves the installation to pip.
