@@ -42,25 +42,27 @@ async def ensure_fleet(settings: ServiceSettings) -> None:
         ConfigError: The host must join its fleet first, or lacks the `fleet_host` under which the others know it.
     """
     directory = settings.directory
-    if not settings.fleet_key_file.exists():
-        # A host with seeds may have lost its disk, and must not start a second fleet under the address of the first.
-        if settings.fleet_seeds:
-            refusal = ConfigError(f"fleet_seeds is set, but {directory} has not joined a fleet")
-            refusal.next_step = f"{JOIN_HINT} To create a new fleet, run `boreal fleet init`."
-            raise refusal
+    has_key = settings.fleet_key_file.exists()
+
+    # A host with seeds may have lost its disk, and must not run a second fleet under the address of the first.
+    if settings.fleet_seeds and (not has_key or is_alone(settings)):
+        refusal = ConfigError(f"fleet_seeds is set, but {directory} has not joined a fleet")
+        refusal.next_step = f"{JOIN_HINT} To create a new fleet, run `boreal fleet init`."
+        raise refusal
+    if not has_key:
         await found(settings, is_alone=True)
         return
 
     with contextlib.closing(State(directory, settings.read_fleet_key())) as state:
-        has_state, is_alone = bool(state.version), state.is_alone
-    if not has_state and _was_alone(directory):
+        has_state, has_only_this_host = bool(state.version), state.is_alone
+    if not (has_state or settings.fleet_seeds) and _was_alone(directory):
         logger.warning(
             "%s was missing or empty: the clusters are taken from their own records, but quotas, bills, stacks and "
             "the list of backups are lost",
             directory / control_state.FILE_NAME,
         )
         await found(settings, is_alone=True)
-    elif not (is_alone or settings.fleet_host):
+    elif not (has_only_this_host or settings.fleet_host):
         raise ConfigError(f"{directory} belongs to a fleet: set fleet_host, or start it with its --regions")
 
 

@@ -226,8 +226,8 @@ def run_local_fleet(
 
 
 def needs_token(host: ServiceSettings, directories: Sequence[Path]) -> bool:
-    """Check whether a host is new, or has been removed according to the hosts in these directories."""
-    if not (host.fleet_key_file.exists() and (host.directory / HOST_FILE_NAME).exists()):
+    """Check whether a stopped host is new, alone, or has been removed according to the hosts in these directories."""
+    if not (host.fleet_key_file.exists() and (host.directory / HOST_FILE_NAME).exists()) or is_alone(host):
         return True
     newest = max(map(Admissions.read, directories), key=lambda each: each.version)
     return bool(newest.by_name.get(read_host(host.directory).name, Admission()).removed_under)

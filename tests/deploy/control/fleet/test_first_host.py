@@ -137,12 +137,15 @@ def test_one_host_runs_no_node_while_idle_and_admits_no_host_without_an_address(
         assert "--fleet-host" in boreal("fleet", "token", "--data", service.directory, status=1)
 
 
-def test_a_host_with_seeds_starts_no_fleet(tmp_path: Path) -> None:
+@pytest.mark.parametrize("has_run_alone", [False, True])
+def test_a_host_with_seeds_runs_no_fleet_of_its_own(tmp_path: Path, has_run_alone: bool) -> None:
+    if has_run_alone:
+        Service(tmp_path).__exit__()
     [port], config = free_ports(1), tmp_path / "service.toml"
     config.write_text(f'fleet_host = "127.0.0.1"\nfleet_port = {port}\nfleet_seeds = ["127.0.0.1:1"]\n')
     options = "--pg-port", 0, "--api-port", 0, "--data", tmp_path / "service", "--config", config
     assert "boreal fleet join" in boreal("serve", *options, status=1)
-    assert not (tmp_path / "service" / "fleet.key").exists()
+    assert (tmp_path / "service" / "fleet.key").exists() == has_run_alone
 
 
 @pytest.mark.slow
