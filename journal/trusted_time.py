@@ -151,7 +151,8 @@ class TrustedClock:
         is_confirmed: Whether a majority has agreed with the time since the host was booted.
         is_leader: Whether this node's time goes into commit timestamps. Its owner keeps this up to date.
         doubts: The periods with wrong timestamps that are not known to be stored in the journal.
-        commit_before: Returns the last commit timestamp at or before a time. Set by an owner that has a journal.
+        commit_before: Moves a time back to the last commit timestamp at or before it, unless no commit is later. Set by
+            an owner that has a journal.
     """
 
     def __init__(self, host: WallClock) -> None:

@@ -220,7 +220,7 @@ class Adjudicator:
         bulk_keys_max: int = BULK_KEYS_MAX_DEFAULT,
         keys_max: int = KEYS_MAX_DEFAULT,
         history: History | None = None,
-        removed_through: Callable[[], int] = int,
+        removed_through: Callable[[], int] = lambda: 0,
     ) -> None:
         self.position = position
         self.commit_ts = commit_ts
@@ -649,7 +649,7 @@ class Adjudicator:
     def _conflict_by_staged(self, staged: StagedFragments, snapshot: int, rare: bool) -> Verdict | None:
         """Check the keys of a transaction's fragments one by one, and return the first conflict or None."""
         for touches in staged.writes():
-            if strengths_of(touches.kinds) - {NONE}:  # a fragment of an index build has no checked key
+            if strengths_of(touches.kinds) - {NONE}:  # saves time if no key is checked, as in an index build
                 # The check uses only keys and kinds, so the keys stand in for the values.
                 writes = [*zip(touches.keys, touches.keys, touches.kinds, strict=True)]
                 conflict = self._conflict_by_key(writes, (), snapshot, rare)

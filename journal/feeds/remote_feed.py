@@ -158,7 +158,7 @@ class FeedServer:
         self._cut = cut
         self._count = 0  # of the feeds that are being served
         self.base: BaseSnapshotProvider | None = None
-        self.lost_through: Callable[[], int] = int
+        self.lost_through: Callable[[], int] = lambda: 0
         self._requests: dict[Channel, _Requests] = {}
         endpoint.serve(_NEXT, self._on_request)
 

@@ -279,8 +279,9 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         self._batch = 1  # the number of the next fsync; each record carries it, to tell torn writes from damage
 
         # What `_open` has found and `finish_opening` acts on.
-        self._restarts_in = -1
-        self._next_sequence, self._is_old_format = 1, False
+        self._restarts_in = -1  # a term, or -1 (`RaftHeader.restarts_in`)
+        self._next_sequence = 1  # the number of the segment to create if none could be loaded
+        self._is_old_format = False  # whether a segment of `FORMAT_VERSION` must be added
 
         self.last_index = 0
         """Index of the newest entry, durable or not."""
@@ -289,13 +290,16 @@ class RaftLog(Journal):  # type: ignore[misc]  # pysyncobj carries no types
         self.dirty = False
         """Whether any change is not yet durable."""
         self.commit_floor = 1
-        """Entries up to this index are known to be committed. The log's owner sets it before Raft starts."""
-        self.applied_index: Callable[[], int] = int
-        """Returns the index up to which entries have been applied, and must never be replaced."""
+        """Entries up to this index are known to be committed. Entry 1 always is: it is the same no-op in every log.
+
+        The log's owner raises it before Raft starts, and after a catch-up from a feed.
+        """
+        self.applied_index: Callable[[], int] = lambda: 0
+        """Returns the index of the last applied entry. `add` replaces no entry up to it. The log's owner sets it."""
         self.memberships: list[int] = []
         """Indices of the retained membership entries."""
         self.memberships_version = 0
-        """Changes whenever `memberships` does."""
+        """Changes whenever `memberships` does, so that `journal.raft.membership` can tell when to read them again."""
         self.obsolete: list[int] = []
         """Numbers of the remaining segments of a damaged log that this one has replaced."""
 

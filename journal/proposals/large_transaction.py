@@ -155,8 +155,8 @@ class LargeTransaction:
         self._number = 0  # of the next fragment, and so the count of those sent
         self._refused: Verdict | None = None
         self._route = replica.route()
-        self.is_view_flushing: Callable[[], bool] = bool
-        """Delays the verdict for a bounded time, so that a restart after it need not replay the event."""
+        self.is_view_flushing: Callable[[], bool] = lambda: False
+        """Returns whether the storage view is flushing, which delays the verdict (`_until_flushed`)."""
 
     async def run(self, header: Proposal, chunks: Iterable[Chunk] | AsyncIterable[Chunk]) -> Verdict:
         """Send all chunks and then the proposal, and return its verdict. An exception abandons the transaction."""
@@ -289,7 +289,7 @@ class LargeTransaction:
         return self._route != self._replica.route()
 
     def _divided(self, writes: list[Write]) -> Iterator[list[Write]]:
-        """Split `writes` into fragments and yield the writes of each."""
+        """Split `writes` into fragments and yield the writes of each. An oversized key refuses the transaction."""
         bound = self._replica.entry_bytes_max
         if not writes:
             return
@@ -304,7 +304,8 @@ class LargeTransaction:
         start = size = 0
         for place, (key, value, _) in enumerate(writes):
             cost = len(key) + len(value) + _WRITE_OVERHEAD_BYTES
-            # Every chunk repeats the key. Longer keys that an earlier build has stored can be deleted, within limits.
+            # A key cannot be split, and every chunk repeats it. Deletions and locks have no value and a higher limit,
+            # so that a longer key that an earlier build has stored can still be deleted.
             if len(key) > (bound if value else 8 * bound):
                 self._refuse(Verdict(Outcome.TOO_LARGE, reason=f"a key has more than {bound} bytes; index its hash"))
                 return

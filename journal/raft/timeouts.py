@@ -48,7 +48,8 @@ class TimeoutExtension:
                 if FILE_NAME in disk.names(settings.directory):
                     self.seconds = self.promised_seconds = read_checked(disk, path, float)
             except CorruptData as error:
-                # The longest extension keeps any earlier promise. `follow` then writes the file again.
+                # The longest extension covers any earlier promise. It is not on disk, so it is not promised itself.
+                # It lasts only until the first call of `follow`, which stores and adopts the measured one immediately.
                 logger.warning("%s; using the longest election timeout for now", error)
                 self.seconds = EXTENSION_SECONDS_MAX
 

@@ -361,7 +361,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         self.is_paused = False
         """Whether to drop the Raft messages that arrive (`journal.raft.free_space`)."""
 
-        self._term: Callable[[], int] = int
+        self._term: Callable[[], int] = lambda: 0
         self._admit: Callable[[str, Message], bool] = lambda name, message: True
         self._annotate: Callable[[Message], None] = lambda message: None
         self._lost: Callable[[str], None] = lambda name: None
@@ -373,7 +373,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         self.has_wrong_directory: Callable[[str, int, Added], bool] = lambda name, identity, added: False
         self.may_be_added: Callable[[Added], bool] = lambda added: False
         self.identity_refusal: Callable[[str, int, Added], str] = lambda name, identity, added: ""
-        self.applied: Callable[[], int] = int
+        self.applied: Callable[[], int] = lambda: 0
         self.on_turned_away: Callable[[str, TurnedAway], None] = lambda name, answer: None
         self.own_history: Callable[[str], History] | None = None
         self.compare: Callable[[str, History], str] = lambda name, history: ""

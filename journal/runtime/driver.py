@@ -350,9 +350,12 @@ class Driver:
 
         try:
             self._release()
+
+            # A single voter always needs a tick, which commits what has just become durable. With several voters, the
+            # tick can wait until a message or a proposal arrives.
             queue = self._queue
             if len(self._consensus.voters) > 1 and not (self._woken or queue.waiting or queue.capacity_waiters):
-                # Nothing has arrived that needs a tick. Only entries that peers persisted first can be applied now.
+                # Committed entries may have waited only for this node's own disk.
                 if not self._applier.is_idle():
                     self._applier.apply()
                 return

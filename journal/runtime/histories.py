@@ -55,12 +55,17 @@ class Histories:
         self._reported: dict[str, History] = {}
         """The last history of each peer that has been accepted."""
         self._applied_by = dict(core.settings.applied_by)
-        """The latest entry that each peer is known to have applied (rule 1)."""
+        """The latest entry that each member is known to have applied (rule 1).
+
+        A fleet's host supplies what it knows at the start, because the first peers to connect may be old images too.
+        That can include this member's own name.
+        """
         self._differences: dict[str, str] = {}
         """A description for each peer that differs (rule 3)."""
         self._exposed_by = ""
         """The peer that has shown that this member has gone back (rule 2)."""
         self._has_begun = False
+        """Whether `own` has recorded this start and begun the periodic comparisons."""
 
         # A member that cannot tell what its log has lost is as unreliable as an old image (rule 4).
         if core.log.loss is not None and not core.log.loss.is_exact:

@@ -51,7 +51,7 @@ class Proposer:
         self._contended = core.queue.fairness.contended  # Hot path: empty unless regions compete for rows.
         self._silent_ticks = 0  # Timer ticks since contact with a leader was lost.
         self._is_cut_off = False
-        self.is_view_flushing: Callable[[], bool] = bool  # `bool()` is False.
+        self.is_view_flushing: Callable[[], bool] = lambda: False
 
     def propose(self, proposal: Proposal, callback: Callback) -> None:
         """Submit a proposal. `callback(verdict)` runs later on the event loop, never from within this call.

@@ -479,5 +479,5 @@ def apply_entry(machine: StateMachine, index: int, command: bytes) -> Iterator[o
         elif content.proposals:
             machine.apply(index, content.timestamp, content.proposals)
 
-    # Callers collect the new events after each step, so every entry has at least one.
+    # Callers collect new events only after a step, so every entry ends with a step, even if it has no event.
     yield None

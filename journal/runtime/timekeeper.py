@@ -90,10 +90,14 @@ class Timekeeper:
         return merged([*stored, *clock.doubts])
 
     def _commit_before(self, time_us: int) -> int:
-        """Return the last commit timestamp at or before a time (µs), or an earlier time if the log does not tell."""
+        """Return where a period of wrong timestamps must begin (µs), if commits after `time_us` are in the future.
+
+        Such a commit may really have happened at any time since the one before it. The result is therefore the last
+        commit timestamp at or before `time_us`, or `time_us` itself if no commit is later.
+        """
         events = self._events
         if time_us >= events.commit_ts:
-            return time_us  # no commit has a later timestamp
+            return time_us
 
         # The events there may be removed or damaged. An earlier time only makes the period longer, which is safe.
         try:

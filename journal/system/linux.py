@@ -493,12 +493,16 @@ class KernelSynchronizer:
 
 def usable_cores(root: Path = Path("/")) -> float:
     """Return the cores that this process may use, within the quotas of its cgroups, or 0 if those are unknown."""
+    # Only version 2 of cgroups has this file. The quotas of version 1 are not read.
     groups = root / "sys/fs/cgroup"
     if not (groups / "cgroup.controllers").exists():
         return 0
 
-    # The quota of each enclosing group applies too. cpu.max has the CPU time, or "max", and the period that it is for.
+    # The line for version 2 is "0::/PATH".
     own = Path(_read(root / "proc/self/cgroup").rpartition("::/")[2].strip())
+
+    # The quota of each enclosing group applies too. cpu.max has the CPU time, or "max", and the period that it is for.
+    # The host's root group lacks the file, and so does a group without the CPU controller.
     files = [groups / each / "cpu.max" for each in (own, *own.parents)]
     limits = [file.read_text().split() for file in files if file.exists()]
     quota_cores = [int(quota) / int(period) for quota, period in limits if quota != "max"]

@@ -339,8 +339,8 @@ class Estimates(SelectivityEstimator):
         origin = self._origin(key)
         converters = [convert for end in ends if (convert := _as_key(key, end.type)) is not None]
 
-        # Without statistics, or with bounds that are not known when execution starts, only a default is possible. It is
-        # lower for an indexed column of a large table, so that the index is used.
+        # Without statistics, or with bounds that are not known when execution starts, only a default is possible. That
+        # for a single bound is lower on an indexed column of a large table, so that the index is used.
         if self._column(key) is None or len(converters) < len(ends) or not is_known_at_start(ends):
             is_large = origin is None or self.statistics.rows(origin[0]) >= SMALL_ROWS
             return min(default, OPEN_RANGE_SHARE) if is_indexed and is_large else default
