@@ -111,6 +111,10 @@ class Rollout(Remotes):
 
         answers, findings = self.each(ask), {}
         self.facts = {name: facts for name, (facts, _) in answers.items()}
+        for name, facts in self.facts.items():
+            # A host that is configured without an address is a fleet of one, which founds or joins this fleet.
+            if (present := self._present(name)) and not present.get("fleet_host"):
+                facts.files[KEY_FILE] = ""
         self._key = next(filter(None, (facts.files[KEY_FILE] for facts in self.facts.values())), "")
 
         # The package is needed only for an upgrade, and for the hosts that have no release or have not joined yet.

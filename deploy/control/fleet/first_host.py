@@ -25,7 +25,7 @@ from deploy.control.fleet.trust import JOIN_HINT, Admissions
 from deploy.control.service.clusters import SYSTEM
 from deploy.control.service.settings import ServiceSettings
 from deploy.server.config import ConfigError
-from journal.durable_files import fsync_directory
+from journal.durable_files import fsync_directory, replace_file
 
 logger = logging.getLogger(__name__)
 
@@ -59,6 +59,10 @@ async def ensure_fleet(settings: ServiceSettings) -> None:
             "the list of backups are lost",
             directory / control_state.FILE_NAME,
         )
+        # A state without a rotation uses the first key in the file, which a rotation may have ended.
+        keys = settings.read_fleet_key()
+        reordered = msgspec.structs.replace(keys, all=(keys.signing,)).including(keys.all)
+        replace_file(settings.fleet_key_file, reordered.text().encode())
         await found(settings, is_alone=True)
     elif not (is_alone or settings.fleet_host):
         raise ConfigError(f"{directory} belongs to a fleet: set fleet_host, or start it with its --regions")

@@ -424,7 +424,8 @@ class FleetHost:
         problems += restoration.problems(state) + wrong_clocks(links)
         degraded, exposed, moving, outdated = [], [], [], []
         releases, capacity = {host.release for host in state.hosts.values()}, Capacity.of(state, links)
-        voters_min = 0 if state.is_alone else MEMBERS  # A fleet of one promises no replication.
+        # One host promises no replication, even if a second one has come and gone.
+        voters_min = 0 if len(state.hosts) == state.member_count == 1 else MEMBERS
         for key, placement in state.placements.items():
             if key != SYSTEM and (key in excused or not state.clusters[key].takes_clients):
                 continue

@@ -27,7 +27,7 @@ from deploy.control.fleet.state import (
     Host,
     State,
 )
-from deploy.control.fleet.trust import JOIN_HINT
+from deploy.control.fleet.trust import JOIN_HINT, Admissions
 from deploy.control.service.clusters import SYSTEM
 from deploy.control.service.fleet_keys import KEY_BYTES, FleetKeys
 from deploy.control.service.settings import ServiceSettings
@@ -89,7 +89,7 @@ def read_host(directory: Path) -> Host:
         return msgspec.json.decode((directory / HOST_FILE_NAME).read_bytes(), type=Host)
     except (OSError, ValueError) as error:
         refusal = ConfigError(f"{directory} is not the directory of a fleet's host: {error}")
-        refusal.next_step = "Name the directory of `boreal serve` with --data."
+        refusal.next_step = "Name the directory of `boreal serve` with --data. Restart a service of 0.2.0 first."
         raise refusal from error
 
 
@@ -138,11 +138,13 @@ async def found(settings: ServiceSettings, *, is_alone: bool = False) -> None:
         changes |= {("key", key.id): key for key in keys.all() if key.id not in state.keys}
 
         # All rows get a version of a later generation, so that the other hosts take this state in place of theirs.
-        generation = max(int(time.time()), (state.version >> GENERATION_SHIFT) + 1)
+        version = max(int(time.time()), (state.version >> GENERATION_SHIFT) + 1) << GENERATION_SHIFT
+        # A fleet of one keeps its generation. It may be an old disk image, whose state must not replace the fleet's.
+        if (is_alone or state.is_alone) and not is_new:
+            version = max(state.version, Admissions.read(directory).version) + 1
         if not is_alone:
             member_count = state.member_count if SYSTEM in state.placements else MEMBERS
-            changes["placement", SYSTEM] = system_placement(generation, host.name, member_count)
-        version = generation << GENERATION_SHIFT
+            changes["placement", SYSTEM] = system_placement(version >> GENERATION_SHIFT, host.name, member_count)
         kept = [row._replace(version=version) for row in await state.rows_after(0, "", -1) if row.key != DIGEST_KEY]
         await state.apply(kept + state.encode(version, changes))
 

@@ -17,7 +17,7 @@ from deploy.control.fleet.host_keys import fingerprint
 from deploy.control.fleet.links import Links
 from deploy.control.fleet.placement import new_placement, with_node
 from deploy.control.fleet.registry import with_peers
-from deploy.control.fleet.state import Changes, Host, Node, Placement, Row
+from deploy.control.fleet.state import ADMISSIONS, Changes, Host, Node, Placement, Row, State
 from deploy.control.fleet.tasks import EXPECTED, Tasks
 from deploy.control.fleet.trust import Trust
 from deploy.control.service.clusters import (
@@ -30,6 +30,7 @@ from deploy.control.service.clusters import (
     cluster_of,
 )
 from deploy.control.service.lifecycle import Lifecycle
+from deploy.control.service.recovery_points import POINTS
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.streams import StreamReport
 from deploy.control.service.supervisor import Supervisor
@@ -60,7 +61,8 @@ def adoption(record: Cluster, host: str, settings: ServiceSettings, member_count
     """Return the records that make a host's single node the founder of a cluster of the fleet (see `with_peers`)."""
     key, (group, slots) = record.identifier, with_peers(record, member_count)
     changes: Changes = {("cluster", each.identifier): replace(each, placement=key) for each in group}
-    changes["placement", key] = with_node(new_placement(slots, settings), host, slots[0], is_founder=True)
+    placement = replace(new_placement(slots, settings), has_directory=True)
+    changes["placement", key] = with_node(placement, host, slots[0], is_founder=True)
     return changes
 
 
@@ -151,16 +153,42 @@ class LocalNodes:
         unplaced = self._identifiers.get("", set()).difference(state.clusters).difference(state.deleted)
         records = filter(None, map(self._store.get, unplaced))
         records_to_adopt = [each for each in records if each.status != "DELETING" or each.awaits_backup]
-        if state.is_alone:  # Its region can still change, and the clusters move with it.
-            records_to_adopt += [each for each in state.clusters.values() if each.region != region]
+        changes |= self._single_node_changes()
+
+        # The first host can change its region until its first start with a system cluster. All it has moves with it.
+        elsewhere = [each for each in state.clusters.values() if each.region != region]
+        here = [each for each in elsewhere if each.placement and self._store.get(each.identifier) is not None]
+        records_to_adopt += [each for each in here if state.placements[each.placement].is_single]
+        if len(state.read(ADMISSIONS)) == 1:
+            changes |= _moved_backups(state, region)
 
         for record in records_to_adopt[:ADOPTIONS_MAX]:
             # Like a clone, a restored cluster takes no clients until it is replicated.
             is_restored = record.region and not record.placement
             status = "CREATING" if is_restored and state.member_count > 1 else record.status
+            if record.awaits_backup:  # A node's own record stays ACTIVE, so that it can run for that backup.
+                status = "DELETING"
             record = replace(record, region=region, status=status)
             changes |= adoption(record, self._links.name, self._settings, state.member_count)
         return changes
+
+    def _single_node_changes(self) -> Changes:
+        """Record the new directories of single nodes, and end the deletions that have nothing left to back up."""
+        changes: Changes = {}
+        for key, placement in self._state.placements.items():
+            if self._store.get(key) is not None:
+                if not placement.has_directory and placement.is_single:
+                    changes["placement", key] = replace(placement, has_directory=True)
+            elif self._has_lost_directory(placement) and self._state.clusters[key].awaits_backup:
+                changes["cluster", key] = changes["placement", key] = None
+        return changes
+
+    def _has_lost_directory(self, placement: Placement) -> bool:
+        """Check whether this host should have the only copy of a cluster, and does not."""
+        if not (placement.has_directory and placement.is_single):
+            return False
+        is_here = any(node.host == self._links.name for node in placement.nodes)
+        return is_here and not self._store.directory(placement.key).is_dir()
 
     async def _retire(self, request: tuple[str, int]) -> bool:
         record = self._store.get(request[0])
@@ -265,6 +293,8 @@ class LocalNodes:
             return
         if placement is None:
             self._supervisor.end_forwarders(key)
+        elif self._has_lost_directory(placement):
+            raise FileNotFoundError(f"{store.directory(key)} is missing: put it back, or delete the cluster")
         nodes = [node for node in placement.all_nodes if node.host == self._links.name] if placement else []
         wanted = {node.identifier: self._record(state.placements[key], node) for node in nodes}
         present = self._identifiers.setdefault(key, set())
@@ -390,8 +420,18 @@ class LocalNodes:
                 keys = [each.kms_key for each in self._group(source.placement) if each.account == cluster.account]
                 cluster = replace(cluster, source=replace(cluster.source, kms_keys=tuple(keys)))
         if placement.is_single:  # It keeps its tags, because the state has no other replica to be rebuilt from.
-            return replace(cluster, status=status)
+            return replace(cluster, status=status, streams=self._state.clusters[placement.key].streams)
         return replace(cluster, identifier=node.identifier, status=status, membership=membership, tags={}, receipts=())
+
+
+def _moved_backups(state: State, region: str) -> Changes:
+    """Move the records of all backups to a region. The API lists only those of the caller's region."""
+    changes: Changes = {}
+    for name, point in state.read(POINTS).items():
+        if any(each.region != region for each in point.sources):
+            sources = tuple([replace(each, region=region) for each in point.sources])
+            changes[POINTS.name, name] = replace(point, sources=sources)
+    return changes
 
 
 def _has_skipped_members(before: Membership | None, after: Membership | None) -> bool:

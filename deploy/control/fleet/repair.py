@@ -237,7 +237,9 @@ class Repair:
                 useless += broken  # no other host can take it
         else:
             planned = plan(placement, capacity, size_bytes)
-        if useless and 2 * sum(links.can_run(each.host, placement) for each in voters) > len(voters):
+        # A node may have recovered since it was found broken, and must not count toward the quorum that removes it.
+        others = [each for each in voters if each not in useless[:1] and links.can_run(each.host, placement)]
+        if useless and 2 * len(others) > len(voters):
             # It counts for nothing, so it can leave first. Its own host can then take its successor.
             nodes = [replace(node, state="leaving") if node == useless[0] else node for node in placement.nodes]
             return replace(placement, nodes=tuple(nodes))

@@ -124,6 +124,7 @@ class Placement(msgspec.Struct, frozen=True):
             disagree on which transactions have committed.
         layout: Whether its full members have the tables, are giving them up, or have none (`conversion`).
         source: What the founders among its storage nodes restore (`ranged_clones`).
+        has_directory: Its single node has had a directory, so a host that lacks that must not create an empty one.
     """
 
     journal: str
@@ -136,6 +137,7 @@ class Placement(msgspec.Struct, frozen=True):
     conflict_window_seconds: int = 300
     layout: Literal["full", "converting", "ranged"] = "full"
     source: RangeSource | None = None
+    has_directory: bool = False
 
     @property
     def all_nodes(self) -> tuple[Node, ...]:

@@ -508,8 +508,11 @@ class Backups:
             if not self._scope.group(key):
                 return {}
             points = tables.read(POINTS)
-            own = points.get(name)
+            own, earlier = points.get(name), {}
             if (listed or last.objects).has_events and self._scope.is_in_charge(record):
+                # The folder from before replication has the same name. Without a record, it would never expire.
+                if own is not None and own.folder == name != folder:
+                    earlier[f"{name}-single"], own = replace(own, identifier=f"{name}-single"), None
                 own = RecoveryPoint(
                     identifier=name,
                     key=key,
@@ -527,7 +530,8 @@ class Backups:
             if own is not None and updated(own) == points.get(name) and not erased_us:
                 return {}
             new = {each.identifier: each for each in points.values() if each.key == key and each.status != "CREATING"}
-            if own is not None:  # the folder from before a restore of the fleet has a successor
+            new |= earlier
+            if own is not None:  # the folder from before replication or a restore of the fleet has a successor
                 new = {each: new[each].closed(now, settings.backup_keep_days) for each in new} | {name: own}
             changed = [each for each in map(updated, new.values()) if each != points.get(each.identifier)]
             return {(POINTS.name, each.identifier): each for each in changed}

@@ -37,12 +37,12 @@ def read(directory: Path, line: str = "") -> Inventory:
 
 
 def inspect(
-    directory: Path, keys: list[str], line: str = "", file: str = "", protocol: int = 0
+    directory: Path, keys: list[str], line: str = "", file: str = "", protocol: int = 0, configuration: str = ""
 ) -> tuple[str, list[list[str]]]:
     """Return the findings and the plan for running hosts with these keys, after a line is added to the inventory."""
     facts = {}
     for (name, text), key in zip(read(directory).configurations().items(), keys, strict=True):
-        files = {CONFIGURATION: text, KEY_FILE: key, UNFINISHED_FILE: "", SOCKET_FILE: "", file: "1"}
+        files = {CONFIGURATION: configuration or text, KEY_FILE: key, UNFINISHED_FILE: "", SOCKET_FILE: "", file: "1"}
         files[PACKAGE_FILE] = msgspec.json.encode(PACKAGE).decode()
         facts[name] = replace(BARE, is_active=True, release=PACKAGE.name, files=files)
     rollout = Rollout(read(directory, line), directory, directory, lambda: directory, print)
@@ -60,6 +60,12 @@ def test_there_is_never_a_second_fleet(tmp_path: Path) -> None:
     (tmp_path / FINGERPRINT_NAME).write_text("0")
     assert "no listed host is in the fleet" in inspect(tmp_path, [""] * 3)[0]
     assert "another fleet" in inspect(tmp_path, ["k"] * 3)[0]
+
+
+def test_hosts_that_have_run_alone_become_one_fleet(tmp_path: Path) -> None:
+    findings, plans = inspect(tmp_path, ["k", "l", ""], configuration='pg_host = "0.0.0.0"')
+    assert not findings
+    assert [steps[1] for steps in plans] == ["create a NEW fleet", *["join the fleet"] * 2]
 
 
 def test_what_needs_a_restart(tmp_path: Path) -> None:

@@ -5,20 +5,32 @@ Method: run the commands of docs/guides/serve.md on real processes. The service 
 
 from __future__ import annotations
 
+import asyncio
 import json
 import shutil
+import time
 from collections.abc import Iterator
-from contextlib import ExitStack, chdir, contextmanager
+from contextlib import ExitStack, chdir, closing, contextmanager
 from pathlib import Path
 from typing import Any, NamedTuple
+from unittest.mock import Mock
 
 import psutil
 import psycopg
 import pytest
 
 from deploy.control.fleet.commands import STATUS, ask
+from deploy.control.fleet.first_host import ensure_fleet
+from deploy.control.fleet.identity import found
+from deploy.control.fleet.links import Presence
+from deploy.control.fleet.placement import Capacity, new_placement, with_node
+from deploy.control.fleet.repair import Repair
+from deploy.control.fleet.state import GENERATION_SHIFT, Slot, State
+from deploy.control.fleet.trust import Trust
+from deploy.control.service.recovery_points import POINTS, RecoveryPoint
+from deploy.control.service.settings import ServiceSettings
 from loadtest.builds import checkout
-from loadtest.target import free_ports
+from loadtest.target import foreign_environment, free_ports
 from tests.deploy.control.fleet.fleets import EAST, OHIO, Fleet, boreal, until
 from tests.deploy.control.service.aws import Service, cluster_command, fetch
 
@@ -92,6 +104,16 @@ def is_trusted(service: Service, ca: str) -> bool:
 
 def problems(service: Service) -> list[str]:
     return ask(service.directory, STATUS, True).problems
+
+
+def remove_state(directory: Path) -> None:
+    for file in directory.glob("fleet.db*"):
+        file.unlink()
+
+
+def backups_of(service: Service) -> list[dict[str, Any]]:
+    client = service.client(service_name="backup")
+    return list(client.list_recovery_points_by_backup_vault(BackupVaultName="Default")["RecoveryPoints"])
 
 
 @contextmanager
@@ -208,7 +230,16 @@ def test_a_rotation_on_one_host_ends_the_old_password_and_ca(tmp_path: Path, has
             fetch(shop.url, "SELECT")
         check_rows(shop, cluster_command(service.directory, "url", "shop"))
         assert not is_trusted(service, shop.ca)
-        assert is_trusted(service, Path(service.addresses.ca_file).read_text())
+        assert is_trusted(service, new_ca := Path(service.addresses.ca_file).read_text())
+        url = cluster_command(service.directory, "url", "shop")
+
+    # The loss of the state must not undo the rotation.
+    remove_state(service.directory)
+    with Service(tmp_path, pg_port=port) as service:
+        assert cluster_command(service.directory, "url", "shop") == url
+        [service.key] = [each for each in service.keys.all() if each.revoked_at is None]
+        assert is_trusted(service, new_ca)
+        assert not is_trusted(service, shop.ca)
 
 
 @pytest.mark.release
@@ -233,3 +264,127 @@ def test_an_image_from_the_time_alone_follows_the_fleet(tmp_path: Path, ports: d
             assert len(ask(second.directory, STATUS, True).hosts) == 3
             check_rows(shop, url)
             assert query(url, "TABLE later") == [(1,)]
+
+
+@pytest.mark.parametrize("has_lost_state", [False, True])
+def test_a_fleet_of_one_never_passes_for_a_recovered_fleet(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_lost_state: bool
+) -> None:
+    """It may be an old disk image, and the other hosts would take a state of a later generation in place of theirs."""
+    settings = ServiceSettings(data_directory=str(tmp_path), fleet_host="127.0.0.1")
+    asyncio.run(ensure_fleet(settings))
+    with closing(State(tmp_path, settings.read_fleet_key())) as state:
+        asyncio.run(Trust(tmp_path, state).save())
+        earlier = state.version
+
+    monkeypatch.setattr(time, "time", lambda: (earlier >> GENERATION_SHIFT) + 60.0)
+    if has_lost_state:
+        remove_state(tmp_path)
+    asyncio.run(ensure_fleet(settings) if has_lost_state else found(settings))
+    with closing(State(tmp_path, settings.read_fleet_key())) as state:
+        assert state.has_generation_of(earlier)
+        assert state.is_alone == has_lost_state
+
+
+def test_a_single_node_that_has_just_recovered_does_not_leave(tmp_path: Path) -> None:
+    settings = ServiceSettings(data_directory=str(tmp_path))
+    asyncio.run(ensure_fleet(settings))
+    with closing(State(tmp_path, settings.read_fleet_key())) as state:
+        [host], slot = state.hosts.values(), Slot(settings.region, "full", "shop")
+        placement = with_node(new_placement([slot], settings), host.name, slot, is_founder=True)
+        presence = Presence(host.name, (host.address, host.port), "", state.version)
+        links = Mock(present={host.name: presence}, can_run=lambda *_: True, is_up=lambda _: True)
+        repair = Repair(settings, Mock(state=state), links, Mock(), Mock(), Mock(), Mock(), lambda _: 0)
+        repair._broken = {(host.name, "shop")}
+        assert repair._planned(placement, Capacity(state.hosts, state.node_counts, {host.name}, ())) == placement
+
+
+@pytest.mark.release
+def test_a_cluster_without_its_directory_does_not_start_empty(tmp_path: Path, ports: dict[str, int]) -> None:
+    settings = {**ports, "backup_target": tmp_path / "backups"}
+    with Service(tmp_path, **settings) as service:
+        shop = create_shop(service)
+        [directory] = (service.directory / "clusters").iterdir()
+        cluster_command(service.directory, "create", "lost")
+        until(lambda: all(each.has_directory for each in ask(service.directory, STATUS, True).placements))
+    directory.parent.rename(tmp_path / "away")
+
+    with Service(tmp_path, **settings) as service:
+        with pytest.raises(psycopg.OperationalError):
+            psycopg.connect(shop.url)
+        assert "2 member(s)" in boreal("status", "--data", service.directory, status=1)
+
+        (tmp_path / "away" / directory.name).rename(directory)
+        service.call("DeleteNamedCluster", name="lost", force="true")
+        until(lambda: len(service.client().list_clusters()["clusters"]) == 1 and not problems(service))
+        check_rows(shop, shop.url)
+
+
+@pytest.mark.release
+def test_a_deletion_ends_after_the_state_is_lost(tmp_path: Path) -> None:
+    (target := tmp_path / "backups").touch()  # The last backup fails, so the deletion waits for its retries.
+    with Service(tmp_path, backup_target=target) as service:
+        fetch(cluster_command(service.directory, "create", "shop"), "CREATE TABLE t ()")
+        service.call("DeleteNamedCluster", name="shop", force="true")
+        service.kill()
+    remove_state(service.directory)
+    target.unlink()
+    with Service(tmp_path, backup_target=target) as service:
+        until(lambda: not service.client().list_clusters()["clusters"])
+
+
+@pytest.mark.release
+def test_clusters_and_backups_move_to_the_region_of_a_new_fleet(tmp_path: Path, ports: dict[str, int]) -> None:
+    settings = {**ports, "backup_target": tmp_path / "backups"}
+    with Service(tmp_path, **settings) as service:
+        fetch(cluster_command(service.directory, "create", "gone"), "CREATE TABLE t ()")
+        service.call("DeleteNamedCluster", name="gone", force="true")
+        until(lambda: not service.client().list_clusters()["clusters"])
+        [last] = backups_of(service)
+        shop = create_shop(service)
+
+    own = f'data_directory = "{service.directory}"\nfleet_host = "127.0.0.1"\nfleet_port = {ports["fleet_port"]}\n'
+    (config := tmp_path / "service.toml").write_text(f'{own}region = "{OHIO}"\n')
+    boreal("fleet", "init", "--config", config)
+    with Service(tmp_path, "--config", str(config), **settings) as service:
+        until(lambda: service.client().list_clusters()["clusters"])
+        assert last["ResourceArn"].replace(EAST, OHIO) in [each["ResourceArn"] for each in backups_of(service)]
+        check_rows(shop, shop.url)
+
+
+@pytest.mark.release
+def test_the_backup_from_before_replication_expires(
+    tmp_path: Path, ports: dict[str, int], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    environment = foreign_environment() | {"BOREAL_BACKUP_TARGET": str(target := tmp_path / "backups")}
+    monkeypatch.setattr("tests.deploy.control.service.aws.foreign_environment", lambda: environment)
+    with ExitStack() as running:
+        first = running.enter_context(Service(tmp_path, "--fleet-host", "127.0.0.1", backup_seconds=2, **ports))
+        fetch(cluster_command(first.directory, "create", "shop"), "CREATE TABLE t ()")
+        until(lambda: backups_of(first))
+        [folder] = target.iterdir()
+        for name in ("second", "third"):
+            running.enter_context(joined_host(first, tmp_path / name))
+
+        def points() -> dict[str, RecoveryPoint]:
+            keys = ServiceSettings(data_directory=str(first.directory)).read_fleet_key()
+            with closing(State(first.directory, keys)) as state:
+                return {each.folder: each for each in state.read(POINTS).values()}
+
+        until(lambda: f"fleet/{folder.name}" in points())
+        assert points()[folder.name].expires_at is not None
+        assert len(backups_of(first)) == 2
+
+
+@pytest.mark.release
+def test_one_host_has_no_problem_after_a_second_has_left(tmp_path: Path, ports: dict[str, int]) -> None:
+    with Service(tmp_path, "--fleet-host", "127.0.0.1", **ports) as first:
+        shop = create_shop(first)
+        [old] = ask(first.directory, STATUS, True).hosts
+        with joined_host(first, tmp_path / "second") as second:
+            boreal("fleet", "drain", old.host.name, "--data", first.directory)
+            until(lambda: all(each.last_number == 2 for each in ask(second.directory, STATUS, True).placements))
+            until(lambda: all(len(each.nodes) == 1 for each in ask(second.directory, STATUS, True).placements))
+            first.kill()
+            until(lambda: not problems(second))
+            check_rows(shop, cluster_command(second.directory, "url", "shop"))
