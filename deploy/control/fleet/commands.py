@@ -13,6 +13,7 @@ from deploy.control.fleet.identity import read_host
 from deploy.control.fleet.links import Body, Result, Unavailable, call_on, open_endpoint, peer_at
 from deploy.control.fleet.state import Host, Placement
 from deploy.control.service.wake_file import ScrubNote
+from deploy.server.data_directory import holder
 from journal.channel import Kind
 
 
@@ -75,6 +76,9 @@ def ask(directory: Path, kind: Kind[Body, Result], body: Body) -> Result:
     async def run() -> Result:
         endpoint = open_endpoint(contexts)
         try:
+            # A copy of a running host's directory has the same address and key, and must not command the original.
+            if holder(directory) is None:
+                raise ConnectionRefusedError("it is not running")
             return await call_on(await endpoint.connect(peer_at((host.address, host.port))), kind, body)
         except OSError as error:
             reason = str(error) or repr(error)  # A timeout has no text.

@@ -159,6 +159,12 @@ def test_one_host_runs_no_node_while_idle_and_admits_no_host_without_an_address(
         assert "--fleet-host" in boreal("fleet", "token", "--data", service.directory, status=1)
 
 
+def test_a_command_in_a_copy_does_not_reach_the_original(tmp_path: Path) -> None:
+    with Service(tmp_path) as service:
+        shutil.copytree(service.directory, tmp_path / "copy", ignore=shutil.ignore_patterns("*.sock", "*.tmp"))
+        assert "not running" in boreal("fleet", "rotate", "--data", tmp_path / "copy", status=1)
+
+
 def test_a_host_with_seeds_starts_no_fleet(tmp_path: Path) -> None:
     [port], config = free_ports(1), tmp_path / "service.toml"
     config.write_text(f'fleet_host = "127.0.0.1"\nfleet_port = {port}\nfleet_seeds = ["127.0.0.1:1"]\n')
