@@ -63,6 +63,8 @@ _ARBITRARY_ROWS = {
 """Replacements for the clauses that may choose any rows, so that results can be compared."""
 _PLAN_DEPENDENT = ("21", "22", "23", "54", "55000", "57")
 """The errors that depend on the data that a plan meets, on whether it reaches `lastval`, or on limits and timeouts."""
+_INVALID_TEXT_SEARCH = re.compile(r" in ts(query|vector): ")
+"""Matches the data errors that have the SQLSTATE of a syntax error."""
 
 
 @dataclass
@@ -88,6 +90,8 @@ class Referee:
         elif our_state == "0A000":
             verdict = "unsupported"
         elif (our_state or their_state).startswith(_PLAN_DEPENDENT) or (their_state and not is_deterministic):
+            verdict = "undecided"
+        elif _INVALID_TEXT_SEARCH.search((ours.error or theirs.error).get("message", "")):
             verdict = "undecided"
         elif our_state or their_state:
             verdict = "different"
