@@ -67,6 +67,13 @@ _INVALID_TEXT_SEARCH = re.compile(r" in ts(query|vector): ")
 """Matches the data errors that have the SQLSTATE of a syntax error."""
 
 
+def _depends_on_plan(error: dict[str, str]) -> bool:
+    """Check whether another valid plan might not raise an error. `error` is empty if there is none."""
+    if not error:
+        return False
+    return error["sqlstate"].startswith(_PLAN_DEPENDENT) or bool(_INVALID_TEXT_SEARCH.search(error["message"]))
+
+
 @dataclass
 class Referee:
     """Runs statements on Boreal and PostgreSQL, and counts the verdicts."""
@@ -89,9 +96,7 @@ class Referee:
             verdict = "both fail"
         elif our_state == "0A000":
             verdict = "unsupported"
-        elif (our_state or their_state).startswith(_PLAN_DEPENDENT) or (their_state and not is_deterministic):
-            verdict = "undecided"
-        elif _INVALID_TEXT_SEARCH.search((ours.error or theirs.error).get("message", "")):
+        elif _depends_on_plan(ours.error or theirs.error) or (their_state and not is_deterministic):
             verdict = "undecided"
         elif our_state or their_state:
             verdict = "different"
