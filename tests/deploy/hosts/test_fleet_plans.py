@@ -97,11 +97,7 @@ def test_what_earlier_releases_had_is_refused(tmp_path: Path) -> None:
     assert "disable boreal.socket" in inspect(tmp_path, [""] * 3, file=SOCKET_FILE)[0]
     with pytest.raises(ConfigError, match="describes a single cluster"):
         read(tmp_path, 'cluster = "shop"')
-<<<<<<< HEAD
-    with pytest.raises(ConfigError, match="no setting fork_gateways"):
-=======
     with pytest.raises(ConfigError, match="there is no setting fork_gateways"):
->>>>>>> next
         load(None, {"BOREAL_FORK_GATEWAYS": "true"}, {})
 
 
