@@ -24,7 +24,8 @@ from typing import Any, Literal, TextIO
 
 import msgspec
 
-from deploy.server.allowances import PAYERS_MAX, Allowances
+from frontend.access import audit
+from journal.allowances import PAYERS_MAX, Allowances
 from journal.pending_connections import network_of
 
 LogFormat = Literal["text", "json"]
@@ -70,6 +71,7 @@ class LimitedHandler(logging.StreamHandler[Any]):
 
     A record with an `address` is paid for by that address. In a shared log, any other is paid for by the cluster that
     it names, or else by the process. Each logger has its own allowance, so slow statements do not displace errors.
+    The audit log has none, because it makes its clients wait instead (`audit.BUDGET`).
 
     Args:
         process: The payer of this process's other records, or "" if those have no limit.
@@ -88,7 +90,7 @@ class LimitedHandler(logging.StreamHandler[Any]):
         if hasattr(record, "address"):
             address = f"address {network_of(record.address) or 'unknown'}"
             return [(address, ADDRESS_BYTES_PER_SECOND), (_UNAUTHENTICATED, BYTES_PER_SECOND)]
-        if not self._process:
+        if not self._process or record.name == audit.logger.name:
             return []
         cluster = getattr(record, "facts", {}).get("cluster")
         return [(f"cluster {cluster}" if cluster else self._process, BYTES_PER_SECOND)]
@@ -176,6 +178,6 @@ def configure(
     logging.basicConfig(level=level.upper(), handlers=[handler])
     # Its debug records have whole requests and responses, with temporary credentials and plaintext data keys.
     logging.getLogger("botocore").setLevel(max(logging.INFO, logging.getLogger().level))
-    audit = logging.getLogger("boreal.audit")
-    audit.disabled = not audits
-    audit.setLevel(logging.INFO)  # independent of the general log level
+    audit.logger.disabled = not audits
+    audit.logger.setLevel(logging.INFO)  # independent of the general log level
+    audit.BUDGET.bytes_per_second = audit.SHARED_BYTES_PER_SECOND if is_shared and audits else 0

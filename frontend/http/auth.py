@@ -15,6 +15,7 @@ witness has no roles, so a certificate or a token is sufficient there.
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import binascii
 from collections.abc import Callable, Collection
@@ -22,7 +23,7 @@ from dataclasses import replace
 
 from aiohttp import web
 
-from frontend.access.audit import note
+from frontend.access.audit import BUDGET, note
 from frontend.access.memberships import LoggedIn, has_privileges_of
 from frontend.errors import SqlError
 from frontend.http.browsers import BROWSERS
@@ -84,6 +85,10 @@ class Login:
             database = self._view.catalogs.first.database.name
         try:
             startup = await self._identify(request, database)
+            if seconds := BUDGET.delay_seconds():
+                await asyncio.sleep(seconds)
+                if request.transport is None:  # a client must not add records without waiting for them
+                    raise SqlError("08006", "the client left while its login waited for the audit log")
             who = require_login(self._view.catalogs, startup, self._others())
         except SqlError as error:
             raise _refused(request, error) from error

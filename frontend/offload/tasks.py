@@ -386,6 +386,19 @@ class TaskRunner:
         if error is not None:
             raise Interrupted(error)
 
+    def hold_back(self, seconds: float) -> None:
+        """Make the session wait: here if the caller is inside the task, and otherwise before its next message.
+
+        Unlike `preempt`, this raises no error, so the caller may have done work that it cannot undo. A cancel request
+        or a timeout takes effect at the task's next check, and so cannot be used to skip the wait.
+        """
+        if self.is_running_here:
+            self._suspend()
+            self._scheduled = self._connection.loop.call_later(seconds, self._continue)
+            self._pause()
+        else:
+            self._connection.pause_input(seconds)
+
     def abandon_attempt(self) -> None:
         """Raise `MustRetry` if `is_attempting`, so that the statement is undone and runs again as a task."""
         if self.is_attempting:

@@ -247,6 +247,11 @@ class PostgresConnection(asyncio.Protocol):
         self._transport = transport
         self.write_paused = False
 
+    def pause_input(self, seconds: float) -> None:
+        """Complete the current message as usual, but handle no later one for this long."""
+        self._blocked |= YIELDED
+        self.loop.call_later(seconds, self._resume_after_yield)
+
     def suspend(self) -> None:
         """Leave the current message unfinished, and buffer later ones until the session calls `resume` or `answer`."""
         self._blocked |= SUSPENDED

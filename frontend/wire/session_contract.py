@@ -131,6 +131,9 @@ class Connection(Protocol):
         Output that is already buffered is discarded, because the parent process writes it.
         """
 
+    def pause_input(self, seconds: float) -> None:
+        """Complete the current message as usual, but handle no later one for this long."""
+
     def suspend(self) -> None:
         """Mark the current message as still in progress after the session method returns.
 

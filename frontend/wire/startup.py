@@ -24,6 +24,7 @@ from functools import partial
 from struct import Struct
 from typing import Protocol, cast
 
+from frontend.access.audit import BUDGET
 from frontend.errors import SqlError
 from frontend.types.characters import truncate_name
 from frontend.wire.auth import scram
@@ -538,6 +539,18 @@ class StartupHandler(asyncio.Protocol):
         self._authenticated(self._listener.admission.watch_password(self._rule, self._caller, self._exchange.verifier))
 
     def _authenticated(self, credential: Credential | None = None) -> None:
+        """Admit the client, after a wait if the audit log is over its budget.
+
+        The wait precedes the login's record, because the client could avoid a later one by disconnecting.
+        """
+        if seconds := BUDGET.delay_seconds():
+            self._waits = True
+            self._deadline.cancel()  # Otherwise one user's flood would make the logins of all others time out.
+            self._loop.call_later(seconds, self._resume, partial(self._hand_over, credential))
+        else:
+            self._hand_over(credential)
+
+    def _hand_over(self, credential: Credential | None) -> None:
         """Hand the transport over to a `PostgresConnection`."""
         assert self._startup is not None
         assert self._rule is not None

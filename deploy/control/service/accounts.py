@@ -4,7 +4,7 @@ An account exists as soon as it has an access key or a cluster. It has a record 
 The default shares apply only while there are several accounts.
 
 An account pays only for clients that have logged in, and for calls that it has signed. Until then the source address
-pays (`proxy_slots`, `journal.pending_connections`).
+pays (`proxy_slots`, `journal.pending_connections`, `Accounts.wait_for_address`).
 """
 
 from __future__ import annotations
@@ -25,14 +25,18 @@ import msgspec
 from deploy.control.service.model import ApiError, over_quota
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.tables import Table, TableCache
-from deploy.server.allowances import Allowances
 from frontend.errors import SqlError
 from frontend.wire.auth.access_keys import AccessKeyError, AccessKeys
+from journal.allowances import Allowances
+from journal.pending_connections import network_of
 
 CALLS_PER_SECOND = 100
 CALLS_BURST_SECONDS = 10
 CPU_SECONDS_PER_CALL = 0.0025
 """An account's calls may use this much CPU time for each call that it may make: by default a quarter of a core."""
+ADDRESS_CPU_SHARE = 0.1
+"""The part of a core that the requests from one address may use before their signatures have been accepted."""
+ADDRESS_WAIT_SECONDS_MAX = 10.0
 CHANGED_BYTES_PER_SECOND = 4 << 10
 """The rate at which an account's calls on one host may write to a fleet's system cluster."""
 CHANGES_BURST_SECONDS = 1000
@@ -105,6 +109,7 @@ class Accounts:
         self._count, self._counted_at = 1, -math.inf
         self._slots: defaultdict[str, Counter[str]] = defaultdict(Counter)
         self._calls, self._cpu = Allowances(CALLS_BURST_SECONDS), Allowances(CALLS_BURST_SECONDS)
+        self._address_cpu = Allowances(CALLS_BURST_SECONDS)
         self._changes = Allowances(CHANGES_BURST_SECONDS)
         self._queues: defaultdict[tuple[str, str], asyncio.Lock] = defaultdict(asyncio.Lock)  # by purpose and account
         self._starting = asyncio.Lock()
@@ -222,9 +227,29 @@ class Accounts:
             await asyncio.sleep(0)
         self._require_cpu(account)
 
+    async def wait_for_address(self, address: str) -> None:
+        """Wait until an address has paid for its unauthenticated requests, or raise ThrottlingException.
+
+        A refusal is the last resort. It costs nearly as much as the request, and clients with a key may be behind the
+        same proxy.
+        """
+        if self._is_address_refused(address):
+            refusal = f"unauthenticated requests from {address} have used too much CPU time: try again later"
+            raise ApiError("ThrottlingException", refusal)
+        if seconds := self._address_cpu.delay_seconds(network_of(address)):
+            await asyncio.sleep(seconds)
+
+    def _is_address_refused(self, address: str) -> bool:
+        return self._address_cpu.delay_seconds(network_of(address)) > ADDRESS_WAIT_SECONDS_MAX
+
     @types.coroutine
-    def metered(self, payer: Callable[[], str | None], work: Awaitable[Result]) -> Generator[Any, Any, Result]:
-        """Await `work`, and charge the CPU time of each of its steps on the event loop to the account `payer()`."""
+    def metered(
+        self, payer: Callable[[], str | None], work: Awaitable[Result], address: str = ""
+    ) -> Generator[Any, Any, Result]:
+        """Await `work`, and charge the CPU time of each of its steps on the event loop to the account `payer()`.
+
+        While there is no such account, the source `address` pays.
+        """
         steps = work.__await__()
         resume: Callable[[], object] = steps.__next__
         while True:
@@ -235,8 +260,11 @@ class Accounts:
                 result: Result = end.value
                 return result
             finally:
+                seconds = time.thread_time() - began
                 if account := payer():
-                    self._charge_cpu(account, time.thread_time() - began)
+                    self._charge_cpu(account, seconds)
+                elif not self._is_address_refused(address):  # otherwise refusals alone would keep it refused
+                    self._address_cpu.charge(network_of(address), seconds, ADDRESS_CPU_SHARE)
             try:
                 yield awaited
                 resume = steps.__next__

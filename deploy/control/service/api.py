@@ -166,7 +166,8 @@ class _Handler:
         entry = Entry.now(f"{service.name}.amazonaws.com", name, region, request.remote or "", agent)
         entry.read_only, entry.request_parameters = request.method == "GET", {"path": _bounded(request.path)}
         # The entry names the account as soon as the signature has been checked.
-        return await self._accounts.metered(partial(_account_in, entry), self._respond(service, name, request, entry))
+        responding = self._respond(service, name, request, entry)
+        return await self._accounts.metered(partial(_account_in, entry), responding, entry.source_address)
 
     async def _respond(self, service: AwsService, name: str, request: web.Request, entry: Entry) -> web.Response:
         status, headers = 200, {"x-amzn-RequestId": entry.request_id, "Cache-Control": "no-store"}
@@ -199,6 +200,7 @@ class _Handler:
         """Carry out a call, and add its caller and its parameters to the audit entry as they become known."""
         if self._settings.api_uses_tls and not request.secure:
             raise ApiError("AccessDeniedException", "TLS is required: use an endpoint URL that starts with https://")
+        await self._accounts.wait_for_address(entry.source_address)
         try:
             body = await asyncio.wait_for(request.read(), BODY_SECONDS_MAX)
         except web.HTTPRequestEntityTooLarge:

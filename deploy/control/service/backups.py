@@ -49,7 +49,6 @@ from deploy.server.backup.missing_objects import Contents, prepare_rewrite, read
 from deploy.server.backup.target import BackupError, open_target
 from journal.errors import BorealError
 from journal.process_time import expiry_time, trusted_time
-from journal.raft.free_space import UNLIMITED
 
 logger = logging.getLogger(__name__)
 
@@ -238,7 +237,7 @@ class Backups:
     def _must_measure(self, record: Cluster) -> bool:
         """Check whether it is time to list a cluster's own folder, to which its member keeps adding."""
         key, pause_seconds = record.journal_key, self._settings.backup_seconds
-        is_urgent = self._supervisor.is_awake(record.identifier) and self.shares.limit_bytes(record.account) < UNLIMITED
+        is_urgent = self._supervisor.is_awake(record.identifier) and self.shares.needs_current_count(record.account)
         if key not in self.latest:  # it has run for the first time since its last check
             return is_urgent
         if self.latest[key].has_failed:
@@ -260,7 +259,9 @@ class Backups:
         while True:
             now = time.monotonic()
             records = {each.identifier: each for each in (*self._watched.values(), *self._storage_nodes)}
-            until = {name: end for name, end in until.items() if end > now}
+            # An account can fill the target long before a permission ends, so it loses that immediately.
+            overflowing = {name for name, each in records.items() if self.shares.overflows(each.account)}
+            until = {name: end for name, end in until.items() if end > now and name not in overflowing}
             running = [each for each in records.values() if self._supervisor.is_running(each.identifier)]
             due = [each for each in running if until.get(each.identifier, 0) < now + UPLOAD_SECONDS / 2]
             self._refused &= records.keys()
@@ -276,6 +277,7 @@ class Backups:
 
     async def _may_upload(self, record: Cluster) -> bool:
         try:
+            self.shares.require_room(record.account)
             await self._scope.require_target(self._scope.group(record.journal_key))
         except (BorealError, OSError):  # the scheduled backup that follows reports the reason
             self._refused.add(record.identifier)
@@ -344,12 +346,19 @@ class Backups:
         is_ranged = record.membership is not None and record.membership.is_ranged
         position = read_position(store.directory(record.identifier))
         if not (is_ranged and position and await self._in_folder(folder, partial(_reaches, position))):
+            if expires and self.shares.overflows(record.account):  # otherwise it could never get below its limit
+                await self._expire(record, address)
+                await self._record(record, await self._measure(record))
+            self.shares.require_room(record.account)
             await run_command(store, record, "data", "backup", "take", address, *options, target=address)
-        if expires and settings.backup_keep_days:
-            lag_days = round((trusted_time() - expiry_time()) / 86_400, 3)  # the command has only the host's clock
-            keep = f"--keep={settings.backup_keep_days + lag_days}"
-            await self._attempt(record, "expire", address, keep)
+        if expires:
+            await self._expire(record, address)
         return await self._in_folder(folder, read_contents)
+
+    async def _expire(self, record: Cluster, address: str) -> None:
+        if keep_days := self._settings.backup_keep_days:
+            lag_days = round((trusted_time() - expiry_time()) / 86_400, 3)  # the command has only the host's clock
+            await self._attempt(record, "expire", address, f"--keep={keep_days + lag_days}")
 
     async def _attempt(self, record: Cluster, command: str, address: str, *options: str) -> None:
         """Run an optional command, whose failure is only a warning."""

@@ -81,8 +81,9 @@ class Client:
         self.tasks = self.tasks_class(connection, self.meter)
         requester = Requester(connection.startup.process_id, login.database, self.tasks)
         self.block = TransactionBlock(self, services, self.settings, self.meter, requester)
+        sequences = services.sequences.session(self.tasks)
         self.context = SessionContext(
-            connection, services, self.settings, self.block, services.sequences.session(self.tasks), login.role
+            connection, services, self.settings, self.block, sequences, login.role, self.tasks.hold_back
         )
         require_room = services.options.overflow.require_room if services.options.overflow is not None else None
         files = TemporaryFiles(services.options.temporary_directory, self.block.counts, require_room)

@@ -11,7 +11,7 @@ import sys
 from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING, NoReturn
 
-from frontend.access.audit import note
+from frontend.access.audit import BUDGET, note
 from frontend.access.memberships import is_superuser
 from frontend.access.privileges import Principal
 from frontend.builtin.lookup import SearchPath, is_redefined, meaning_of
@@ -47,7 +47,7 @@ from storage import waiting
 from storage.catalog.objects import Role
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Callable, Iterator, Sequence
 
     from frontend.evaluation.routines import Routines
     from frontend.evaluation.system_information import SystemInformation
@@ -77,13 +77,16 @@ class SessionContext:
             one is a different role.
         session_role_oid, role_oid: The roles set by SET SESSION AUTHORIZATION and SET ROLE.
         undone_oids: The OIDs that routines have allocated and rolled back, while variables or cursors may have them.
+
+    Args:
+        hold_back: `TaskRunner.hold_back`.
     """
 
     __slots__ = (
         "_acting_role", "_listed", "_path", "_path_key", "_principal", "_scope", "_scope_key", "block", "connection",
         "firing", "is_read_only_session", "is_restricted", "known_scope", "login_role_oid", "notices", "plan_scope",
         "random", "role_oid", "routines", "sequence_functions", "sequences", "services", "session_role_oid", "settings",
-        "statement_us", "system", "transaction_us", "tries_changes", "undone_oids",
+        "statement_us", "system", "transaction_us", "tries_changes", "undone_oids", "_hold_back",
     )  # fmt: skip
 
     system: SystemInformation
@@ -97,7 +100,9 @@ class SessionContext:
         block: TransactionBlock,
         sequences: SessionSequences,
         role: int,
+        hold_back: Callable[[float], None],
     ) -> None:
+        self._hold_back = hold_back
         self.connection = connection
         self.notices = Notices(connection)
         self.services = services
@@ -291,7 +296,10 @@ class SessionContext:
         return self.block.is_historical
 
     def audit(self, event: str, *, reason: str | None = None, **facts: str | int | None) -> None:
-        """Write an audit log entry for this session. If `reason` is given, the entry records a denial."""
+        """Write an audit log entry for this session, and slow the session down if the log is over its budget.
+
+        If `reason` is given, the entry records a denial.
+        """
         note(
             event,
             refused=reason is not None,
@@ -303,6 +311,8 @@ class SessionContext:
             reason=reason,
             **facts,
         )
+        if (seconds := BUDGET.delay_seconds()) and self.services.workers.worker_side is None:
+            self._hold_back(seconds)
 
     def provenance(self) -> Provenance:
         """Return the node ID, session role name and application name to record with a commit."""

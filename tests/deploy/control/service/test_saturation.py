@@ -1,8 +1,10 @@
 """Goal: whatever one tenant or a client without credentials repeats, another account keeps working.
 
-Method: for each operation, threads repeat its most costly request that we know until the service throttles them, and
-go on while another account logs in, commits, reads the commit from a stream, and has it backed up. Only the outcomes
-count, not their times. A quick test compares the cases with the operations that the service has.
+Method: for each operation, threads repeat the most costly request that we know to succeed, while another account logs
+in, commits, reads the commit from a stream, and has it backed up. Each case has a new tenant, and each thread its own
+clusters and stacks, so an attempt may fail only at a limit. If the threads are too slow to reach the limit on API
+calls, the test lowers it, and the other account works once more. Only the outcomes count, not their times. A quick test
+compares the cases with the operations that the service has.
 """
 
 from __future__ import annotations
@@ -14,10 +16,12 @@ import json
 import os
 import socket
 import threading
+import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from functools import cache, partial
+from functools import cache, cached_property, partial
+from operator import attrgetter
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -28,55 +32,57 @@ from botocore import xform_name
 from botocore.exceptions import ClientError
 
 from deploy.control.fleet import server
+from deploy.control.service.api import BODY_BYTES_MAX
 from deploy.control.service.client import ServiceError
 from deploy.control.service.model import ALL_OPERATIONS
 from deploy.server.backup.encryption import EncryptingTarget
 from deploy.server.backup.listing import read_listing
 from deploy.server.backup.target import DirectoryTarget
+from frontend.wire.auth.access_keys import AccessKey
 from journal import system
 from tests.deploy.control.fleet.fleets import until
-from tests.deploy.control.service.aws import Service, fetch
+from tests.deploy.control.service.aws import Service, denying, fetch
+from tests.deploy.control.service.kinesis import ROLES, TARGETS, Target, ids, running_aws
+from tests.deploy.control.service.oidc import Issuer, access_key_command
 from tests.deploy.control.service.test_accounts import command, connect
-from tests.deploy.control.service.test_backups import ROLE, back_up, backup_client
-from tests.deploy.control.service.test_shares import MALFORMED_HEADERS, costly_stack, http_status, start_login
+from tests.deploy.control.service.test_backups import ROLE, backup_client
+from tests.deploy.control.service.test_shares import (
+    MALFORMED_HEADERS,
+    WRONG_SIGNATURE,
+    costly_stack,
+    http_status,
+    large_policy,
+    start_login,
+)
 from tests.frontend.stream.test_large_rows import ROWS
 
 THREADS = 4
-CALLS_PER_SECOND = 20
-"""The tenant's quota, which a few Python threads can exceed."""
 REPEATS = 40
-"""The other account starts when an operation has met a limit, or has been repeated this often."""
-THROTTLED = {"Throttling", "ThrottlingException", "429"}
+"""The other account starts when an operation without a limit on its calls has succeeded this often."""
+OK = "ok"
+LIMITS = {
+    "Throttling",
+    "ThrottlingException",
+    "429",
+    "ServiceQuotaExceededException",
+    "LimitExceededException",
+    "53100",
+}
 Members = dict[str, Any]
+_accounts = itertools.count(3 * 10**11)
 
 
 class Scene:
-    """A service with a hostile tenant and a neighbor."""
+    """A service with a neighbor, which is an account that must keep working."""
 
-    def __init__(self, service: Service, target: Path) -> None:
-        self.service, self.target = service, target
-        self.key, self.neighbor = service.new_key(account="1" * 12), service.new_key(account="2" * 12)
-        command(service, f"fleet quota {self.key.account} bytes=4MB clusters=6 calls_per_second={CALLS_PER_SECOND}")
-        self.cluster = service.client(self.key).create_cluster(tags={f"{each:0128}": "x" * 256 for each in range(100)})
-        self.named = service.call("CreateNamedCluster", self.key, name="named")
-        self.token = service.client(self.key).generate_db_connect_admin_auth_token(
-            self.cluster["endpoint"], ExpiresIn=86_400
-        )
-        self.client = cache(lambda name: service.client(self.key, service_name=name))
-        self.sql(f"{ROWS['ranges']}; CREATE TABLE churn AS SELECT ''::bytea AS v")
-        self.point = back_up(backup_client(service, self.key), self.cluster)
-        self.client("cloudformation").create_stack(StackName="stack", TemplateBody=large_template())
-
+    def __init__(self, service: Service, target: Path, issuer: Issuer) -> None:
+        self.service, self.target, self.issuer = service, target, issuer
+        self.neighbor = service.new_key(account="2" * 12)
         own = service.call("CreateNamedCluster", self.neighbor, name="own")
         self.own = service.client(self.neighbor).get_cluster(identifier=own["identifier"])
         self.url = service.call("GetClusterUrl", self.neighbor, name="own")["url"]
         fetch(self.url, "CREATE TABLE t (v text); CREATE PUBLICATION p FOR TABLE t")
         fetch(self.url, "SELECT pg_create_logical_replication_slot('s', 'pgoutput')")
-
-    def sql(self, *statements: str) -> None:
-        with self.service.connect(self.cluster, self.token) as session:
-            for statement in statements:
-                session.execute(statement.encode())
 
     def serve_neighbor(self, *, requests_backup: bool) -> None:
         """Log in with and without SNI, commit, stream the commit, and wait until the backup has it."""
@@ -108,185 +114,345 @@ class Scene:
 TEMPLATE = json.dumps({"Resources": {"C": {"Type": "AWS::DSQL::Cluster"}}})
 
 
-def large_template() -> str:
-    return json.dumps(json.loads(TEMPLATE) | {"Metadata": [[[1]]] * 7000})
+class Ended(Exception):
+    """The test has ended while an attempt was waiting."""
 
 
-def large_policy() -> str:
-    """Return a policy that the parser's cache does not have, with a thousand spellings of one action."""
-    spellings = itertools.product(*[sorted({each, each.upper()}) for each in "getcluster"])
-    actions = ["dsql:" + "".join(each) for each in itertools.islice(spellings, 1000)]
-    statement = {"Sid": os.urandom(8).hex(), "Effect": "Allow", "Principal": "*", "Action": actions, "Resource": "*"}
-    return json.dumps({"Statement": statement})
+class Tenant:
+    """One thread of the hostile account. It creates the objects that its operation needs when it first uses them.
+
+    Attributes:
+        held: The connections that stay open.
+    """
+
+    def __init__(self, scene: Scene, key: AccessKey, done: threading.Event) -> None:
+        self.scene, self.service, self.key, self._done = scene, scene.service, key, done
+        self.held = contextlib.ExitStack()
+        self._client = cache(self._new_client)
+
+    def _new_client(self, service: str) -> Any:
+        with _ONE_THREAD:
+            return self.service.client(self.key, service_name=service)
+
+    def call(self, service: str, operation: str, **members: object) -> Members:
+        if service == "dsql":
+            return self.service.call(operation, self.key, **members)
+        return dict(getattr(self._client(service), xform_name(operation))(**members))
+
+    def _wait(self, condition: Callable[[], bool]) -> None:
+        while not condition():
+            if self._done.wait(0.2):
+                raise Ended
+
+    def new_cluster(self) -> Members:
+        return self.call("dsql", "CreateCluster", tags=large_tags(), deletionProtectionEnabled=False)
+
+    @cached_property
+    def cluster(self) -> Members:
+        return self.new_cluster()
+
+    def put_policy(self) -> Members:
+        self.call("dsql", "PutClusterPolicy", **by_id(self), policy=large_policy())
+        return by_id(self)
+
+    @cached_property
+    def with_policy(self) -> Members:
+        return self.put_policy()
+
+    def put_tags(self) -> Members:
+        tags = large_tags()
+        self.call("dsql", "TagResource", **by_arn(self), tags=tags)
+        return by_arn(self) | {"tagKeys": list(tags)[:50]}  # more do not fit in a URL
+
+    def sql(self, *statements: str) -> None:
+        token = self._client("dsql").generate_db_connect_admin_auth_token(self.cluster["endpoint"])
+        with self.service.connect(self.cluster, token) as session:
+            for statement in statements:
+                session.execute(statement.encode())
+
+    @cached_property
+    def filled(self) -> Members:
+        """Return the cluster, with tables."""
+        rows = "SELECT gen_random_uuid() FROM generate_series(1, 10000)"
+        self.sql(f"{ROWS['ranges']}; CREATE TABLE churn AS SELECT ''::bytea AS v; CREATE TABLE filler AS {rows}")
+        return self.cluster
+
+    def new_name(self) -> Members:
+        self.call("dsql", "CreateNamedCluster", name=(name := unique()))
+        return {"name": name}
+
+    @cached_property
+    def named(self) -> Members:
+        return self.new_name()
+
+    @cached_property
+    def stream_request(self) -> Members:
+        return Target(self.cluster).request
+
+    def new_stream(self) -> Members:
+        return ids(self.call("dsql", "CreateStream", **self.stream_request, tags=large_tags()))
+
+    @cached_property
+    def stream(self) -> Members:
+        return self.new_stream()
+
+    def settled(self, stack: Members) -> Members:
+        describe = partial(self.call, "cloudformation", "DescribeStacks", **stack)
+        self._wait(lambda: not describe()["Stacks"][0]["StackStatus"].endswith("_IN_PROGRESS"))
+        return stack
+
+    def new_stack(self) -> Members:
+        self.call("cloudformation", "CreateStack", StackName=(name := unique()), **definition())
+        return self.settled({"StackName": name})
+
+    @cached_property
+    def stack(self) -> Members:
+        return self.new_stack()
+
+    @cached_property
+    def stuck_stack(self) -> Members:
+        """Return a stack whose update adds a policy and then fails. The policy denies the rollback."""
+        stream = {"ClusterIdentifier": "a" * 26, "Format": "JSON", "Ordering": "UNORDERED"}
+        kinesis = {"StreamArn": f"arn:aws:kinesis:us-east-1:{'1' * 12}:stream/forbidden", "RoleArn": ROLE}
+        resources = {
+            "C": {"Type": "AWS::DSQL::Cluster", "Properties": {"PolicyDocument": denying("DeleteClusterPolicy")}},
+            "S": {
+                "Type": "AWS::DSQL::Stream",
+                "DependsOn": "C",
+                "Properties": stream | {"TargetDefinition": {"Kinesis": kinesis}},
+            },
+        }
+        self.call("cloudformation", "UpdateStack", **self.stack, TemplateBody=json.dumps({"Resources": resources}))
+        return self.stack
+
+    def new_change_set(self) -> Members:
+        names = self.settled(self.stack) | {"ChangeSetName": unique()}
+        self.call("cloudformation", "CreateChangeSet", **names, **definition())
+        return names
+
+    @cached_property
+    def change_set(self) -> Members:
+        return self.new_change_set()
+
+    @cached_property
+    def role(self) -> str:
+        trust = "--issuer", self.scene.issuer.url, "--subject", "shop:*", "--account", self.key.account
+        with _ONE_THREAD:
+            return access_key_command(self.service.directory, "create", f"role/{unique()}", *trust)["principal"]
+
+    def new_point(self) -> Members:
+        job = self.call("backup", "StartBackupJob", **backup_request(self))
+        describe = partial(self.call, "backup", "DescribeBackupJob", BackupJobId=job["BackupJobId"])
+        self._wait(lambda: describe()["State"] != "RUNNING")
+        return {"BackupVaultName": "mine", "RecoveryPointArn": job["RecoveryPointArn"]}
+
+    @cached_property
+    def point(self) -> Members:
+        return self.new_point()
+
+    @cached_property
+    def restore_job(self) -> Members:
+        return {"RestoreJobId": self.call("backup", "StartRestoreJob", **restore_request(self))["RestoreJobId"]}
+
+
+_ONE_THREAD = threading.Lock()
+"""Neither a session of boto3 nor click's test runner is safe for threads."""
+
+
+def large_tags() -> dict[str, str]:
+    return {f"{each:0128}": unique() * 15 for each in range(100)}
+
+
+def definition() -> Members:
+    """Return a new large template, with a parameter that takes nearly as long to check as the service allows."""
+    members = costly_stack(parameter_count=1, alternative_count=4)
+    template = json.loads(members["TemplateBody"]) | {"Metadata": [[[1]]] * 7000}
+    template["Resources"]["C"]["Properties"] = {
+        "DeletionProtectionEnabled": False,
+        "Tags": [{"Key": "version", "Value": unique()}],
+    }
+    return members | {"TemplateBody": json.dumps(template, separators=(",", ":"))}
 
 
 def unique() -> str:
     return f"n{os.urandom(8).hex()}"
 
 
-def by_id(scene: Scene) -> Members:
-    return {"identifier": scene.cluster["identifier"]}
+def by_id(tenant: Tenant) -> Members:
+    return {"identifier": tenant.cluster["identifier"]}
 
 
-def by_arn(scene: Scene) -> Members:
-    return {"resourceArn": scene.cluster["arn"]}
+def by_arn(tenant: Tenant) -> Members:
+    return {"resourceArn": tenant.cluster["arn"]}
 
 
-def by_name(_: Scene) -> Members:
-    return {"name": "named"}
+def backup_request(tenant: Tenant) -> Members:
+    return {"BackupVaultName": "mine", "ResourceArn": tenant.filled["arn"], "IamRoleArn": ROLE}
 
 
-def on_streams(scene: Scene) -> Members:
-    return {"clusterIdentifier": scene.cluster["identifier"]}
+def restore_request(tenant: Tenant) -> Members:
+    return {"RecoveryPointArn": tenant.point["RecoveryPointArn"], "Metadata": {}}
 
 
-def on_stream(scene: Scene) -> Members:
-    return on_streams(scene) | {"streamIdentifier": "a" * 26}
+def listing(*needed: str, **members: object) -> Callable[[Tenant], Members]:
+    """Return the case of an operation that lists objects, which creates these attributes of the tenant first."""
+
+    def prepare(tenant: Tenant) -> Members:
+        for name in needed:
+            getattr(tenant, name)
+        return members
+
+    return prepare
 
 
-def on_stack(_: Scene) -> Members:
-    return {"StackName": "stack"}
-
-
-def on_change_set(_: Scene) -> Members:
-    return {"StackName": "stack", "ChangeSetName": "change"}
-
-
-def nothing(_: Scene) -> Members:
-    return {}
-
-
-KINESIS = {"streamArn": f"arn:aws:kinesis:us-east-1:{'1' * 12}:stream/s", "roleArn": ROLE}
-API_CASES: dict[str, dict[str, Callable[[Scene], Members]]] = {
+API_CASES: dict[str, dict[str, Callable[[Tenant], Members]]] = {
     "dsql": {
-        **dict.fromkeys(("ListClusters", "ListNamedClusters", "GetOverview"), nothing),
-        **dict.fromkeys(("GetCluster", "GetVpcEndpointServiceName", "GetClusterStatus", "DeleteCluster"), by_id),
-        "CreateCluster": lambda _: {"policy": large_policy()},
-        "UpdateCluster": lambda scene: by_id(scene) | {"recoveryPeriodInDays": 1 + os.urandom(1)[0] % 7},
-        "PutClusterPolicy": lambda scene: by_id(scene) | {"policy": large_policy()},
-        **dict.fromkeys(("GetClusterPolicy", "DeleteClusterPolicy"), by_id),
+        **dict.fromkeys(("ListClusters", "ListNamedClusters", "GetOverview"), listing("with_policy", "named")),
+        **dict.fromkeys(("GetCluster", "GetVpcEndpointServiceName", "GetClusterPolicy"), attrgetter("with_policy")),
+        "GetClusterStatus": lambda tenant: {"identifier": tenant.filled["identifier"]},
+        "CreateCluster": lambda _: {"policy": large_policy(), "tags": large_tags()},
+        "UpdateCluster": lambda tenant: by_id(tenant) | {"recoveryPeriodInDays": 1 + os.urandom(1)[0] % 7},
+        "DeleteCluster": lambda tenant: {"identifier": tenant.new_cluster()["identifier"]},
+        "PutClusterPolicy": lambda tenant: by_id(tenant) | {"policy": large_policy()},
+        "DeleteClusterPolicy": Tenant.put_policy,
         "ListTagsForResource": by_arn,
-        "TagResource": lambda scene: by_arn(scene) | {"tags": {f"{each:0128}": unique() for each in range(100)}},
-        "UntagResource": lambda scene: by_arn(scene) | {"tagKeys": [f"{0:0128}"]},
-        "CreateStream": lambda scene: (
-            on_streams(scene) | {"targetDefinition": {"kinesis": KINESIS}, "ordering": "UNORDERED", "format": "JSON"}
-        ),
-        "ListStreams": on_streams,
-        **dict.fromkeys(("GetStream", "DeleteStream"), on_stream),
-        "CreateNamedCluster": lambda _: {"name": unique(), "source": "named"},
-        **dict.fromkeys(("GetNamedCluster", "GetClusterUrl", "ResetClusterPassword", "DeleteNamedCluster"), by_name),
-        "GetBill": lambda _: {"hourly": "true"},
+        "TagResource": lambda tenant: by_arn(tenant) | {"tags": large_tags()},
+        "UntagResource": Tenant.put_tags,
+        "CreateStream": lambda tenant: tenant.stream_request | {"tags": large_tags()},
+        "ListStreams": lambda tenant: {"clusterIdentifier": tenant.stream["clusterIdentifier"]},
+        "GetStream": attrgetter("stream"),
+        "DeleteStream": Tenant.new_stream,
+        "CreateNamedCluster": lambda tenant: {"name": unique(), "source": tenant.filled["identifier"]},
+        **dict.fromkeys(("GetNamedCluster", "GetClusterUrl", "ResetClusterPassword"), attrgetter("named")),
+        "DeleteNamedCluster": lambda tenant: tenant.new_name() | {"force": "true"},
+        "GetBill": listing("filled", hourly="true"),
     },
     "cloudformation": {
-        "CreateStack": lambda _: {"StackName": unique(), **costly_stack()},
-        "UpdateStack": lambda scene: on_stack(scene) | costly_stack(),
-        "CreateChangeSet": lambda scene: on_stack(scene) | {"ChangeSetName": unique(), "TemplateBody": TEMPLATE},
-        **dict.fromkeys(("DescribeChangeSet", "ExecuteChangeSet", "DeleteChangeSet"), on_change_set),
-        **dict.fromkeys(("DescribeStacks", "ListStacks"), nothing),
-        **dict.fromkeys(("DescribeStackEvents", "DescribeStackResources", "ListStackResources"), on_stack),
-        **dict.fromkeys(("GetTemplate", "GetTemplateSummary", "ContinueUpdateRollback", "DeleteStack"), on_stack),
-        "ValidateTemplate": lambda _: {"TemplateBody": large_template()},
+        "CreateStack": lambda _: {"StackName": unique(), **definition()},
+        "UpdateStack": lambda tenant: tenant.settled(tenant.stack) | definition(),
+        "DeleteStack": Tenant.new_stack,
+        "ContinueUpdateRollback": lambda tenant: tenant.settled(tenant.stuck_stack),
+        "CreateChangeSet": lambda tenant: tenant.stack | {"ChangeSetName": unique(), **definition()},
+        "DescribeChangeSet": attrgetter("change_set"),
+        **dict.fromkeys(("ExecuteChangeSet", "DeleteChangeSet"), Tenant.new_change_set),
+        **dict.fromkeys(("DescribeStacks", "ListStacks"), listing("stack")),
+        **dict.fromkeys(("DescribeStackEvents", "DescribeStackResources", "ListStackResources"), attrgetter("stack")),
+        **dict.fromkeys(("GetTemplate", "GetTemplateSummary"), attrgetter("stack")),
+        "ValidateTemplate": lambda _: {"TemplateBody": definition()["TemplateBody"]},
     },
     "sts": {
-        "GetCallerIdentity": nothing,
-        "AssumeRoleWithWebIdentity": lambda _: {
-            "RoleArn": ROLE,
+        "GetCallerIdentity": listing(),
+        "AssumeRoleWithWebIdentity": lambda tenant: {
+            "RoleArn": tenant.role,
             "RoleSessionName": "me",
-            "WebIdentityToken": "e30." * 4000,
+            "WebIdentityToken": tenant.scene.issuer.token(padding=[[]] * 4000),
         },
     },
     "cloudtrail": {
-        "LookupEvents": lambda _: {"LookupAttributes": [{"AttributeKey": "ResourceType", "AttributeValue": "none"}]},
+        # Nothing matches, so each call reads as many events as it may, including those of the earlier calls.
+        "LookupEvents": listing(
+            "with_policy", LookupAttributes=[{"AttributeKey": "ResourceType", "AttributeValue": "none"}]
+        ),
     },
     "backup": {
         "CreateBackupVault": lambda _: {"BackupVaultName": unique()},
-        "StartBackupJob": lambda scene: {
-            "BackupVaultName": "mine",
-            "ResourceArn": scene.cluster["arn"],
-            "IamRoleArn": ROLE,
-        },
-        "DescribeBackupJob": lambda scene: {"BackupJobId": scene.point["RecoveryPointArn"].rpartition(":")[2]},
-        **dict.fromkeys(("ListBackupJobs", "ListRestoreJobs"), nothing),
-        "ListRecoveryPointsByBackupVault": lambda _: {"BackupVaultName": "mine"},
-        "ListRecoveryPointsByResource": lambda scene: {"ResourceArn": scene.cluster["arn"]},
-        "StartRestoreJob": lambda scene: {"RecoveryPointArn": scene.point["RecoveryPointArn"], "Metadata": {}},
-        "DescribeRestoreJob": lambda _: {"RestoreJobId": "none"},
-        **dict.fromkeys(("DescribeRecoveryPoint", "DeleteRecoveryPoint"), lambda scene: scene.point),
+        "StartBackupJob": backup_request,
+        "DescribeBackupJob": lambda tenant: {"BackupJobId": tenant.point["RecoveryPointArn"].rpartition(":")[2]},
+        "ListBackupJobs": listing("with_policy", "point"),
+        "ListRecoveryPointsByBackupVault": listing("with_policy", "point", BackupVaultName="mine"),
+        "ListRecoveryPointsByResource": lambda tenant: listing("point", ResourceArn=tenant.cluster["arn"])(tenant),
+        "DescribeRecoveryPoint": attrgetter("point"),
+        "DeleteRecoveryPoint": Tenant.new_point,
+        "StartRestoreJob": restore_request,
+        "DescribeRestoreJob": attrgetter("restore_job"),
+        "ListRestoreJobs": listing("restore_job"),
     },
 }
-"""The members of each operation's request, by service."""
+"""The members of each operation's request, by service. A function first creates what the request needs."""
 
 
-def call_api(service: str, operation: str, scene: Scene, _: contextlib.ExitStack) -> str:
-    members = API_CASES[service][operation](scene)
-    try:
-        if service == "dsql":
-            scene.service.call(operation, scene.key, **members)
-        else:
-            getattr(scene.client(service), xform_name(operation))(**members)
-    except ServiceError as error:
-        return error.code
-    except ClientError as error:
-        return str(error.response["Error"]["Code"])
-    return "ok"
+def call_api(service: str, operation: str, tenant: Tenant) -> str:
+    tenant.call(service, operation, **API_CASES[service][operation](tenant))
+    return OK
 
 
-def run_sql(statements: list[str], scene: Scene, _: contextlib.ExitStack) -> str:
-    try:
-        scene.sql(*statements)
-    except (psycopg.errors.ProgramLimitExceeded, psycopg.errors.DiskFull, psycopg.errors.SerializationFailure) as error:
-        return str(error.sqlstate)
-    return "ok"
+def run_sql(statements: list[str], tenant: Tenant) -> str:
+    assert tenant.filled
+    tenant.sql(*statements)
+    return OK
 
 
-def begin_login(has_sni: bool, scene: Scene, held: contextlib.ExitStack) -> str:
-    address, name = ("127.0.0.1", scene.service.addresses.pg_port), scene.own["endpoint"] if has_sni else None
-    held.enter_context(start_login(address, scene.own["identifier"], name))
-    return "ok"
+def print_huge_text(tenant: Tenant) -> str:
+    with pytest.raises(psycopg.errors.ProgramLimitExceeded):  # after it has printed as much as it may
+        run_sql(["DO 'BEGIN PERFORM v::text FROM t; END'"], tenant)
+    return OK
 
 
-def guess_password(scene: Scene, _: contextlib.ExitStack) -> str:
+def begin_login(has_sni: bool, tenant: Tenant) -> str:
+    address, own = ("127.0.0.1", tenant.service.addresses.pg_port), tenant.scene.own
+    tenant.held.enter_context(start_login(address, own["identifier"], own["endpoint"] if has_sni else None))
+    return OK
+
+
+def guess_password(tenant: Tenant) -> str:
     with pytest.raises(psycopg.OperationalError):
-        scene.service.connect(scene.own, "guessed")
-    return "ok"
+        tenant.service.connect(tenant.scene.own, "guessed")
+    return OK
 
 
-def stay_silent(is_api: bool, scene: Scene, held: contextlib.ExitStack) -> str:
-    addresses = scene.service.addresses
+def stay_silent(is_api: bool, tenant: Tenant) -> str:
+    addresses = tenant.service.addresses
     port = int(addresses.api_url.rpartition(":")[2]) if is_api else addresses.pg_port
-    held.enter_context(socket.create_connection(("127.0.0.1", port), source_address=("127.0.0.2", 0)))
-    return "ok"
+    tenant.held.enter_context(socket.create_connection(("127.0.0.1", port), source_address=("127.0.0.2", 0)))
+    return OK
 
 
-def get(path: str, headers: bytes, scene: Scene, _: contextlib.ExitStack) -> str:
-    return str(http_status(scene.service, path, headers))
+def send(expected: int, path: str, headers: bytes, tenant: Tenant, body: bytes = b"") -> str:
+    status = http_status(tenant.service, path, headers, body)
+    return OK if status == expected else str(status)
 
 
-def scrape(scene: Scene, held: contextlib.ExitStack) -> str:
-    credentials = base64.b64encode(f"{scene.key.id}:{scene.key.secret}".encode())
-    return get("/metrics", b"Host: localhost\r\nAuthorization: Basic " + credentials, scene, held)
+def sign_wrongly(tenant: Tenant) -> str:
+    """Claim the neighbor's key and the present time, so that the service must hash the whole body."""
+    now = time.strftime("%Y%m%dT%H%M%SZ", time.gmtime()).encode()
+    headers = WRONG_SIGNATURE.replace(b"20270101T000000Z", now).replace(b"/20270101/", b"/%b/" % now[:8])
+    headers = b"Host: localhost" + headers.replace(b"KEY", tenant.scene.neighbor.id.encode())
+    return send(403, "/cluster", headers, tenant, b" " * BODY_BYTES_MAX)
 
 
-CASES: dict[str, Callable[[Scene, contextlib.ExitStack], str]] = {
+def scrape(tenant: Tenant) -> str:
+    assert tenant.with_policy
+    credentials = base64.b64encode(f"{tenant.key.id}:{tenant.key.secret}".encode())
+    return send(200, "/metrics", b"Host: localhost\r\nAuthorization: Basic " + credentials, tenant)
+
+
+CALLS: dict[str, Callable[[Tenant], str]] = {
+    "tenant: metrics": scrape,
+    **{f"{service}: {name}": partial(call_api, service, name) for service in API_CASES for name in API_CASES[service]},
+}
+"""The cases that `calls_per_second` limits."""
+CASES: dict[str, Callable[[Tenant], str]] = {
     "unauthenticated: login without SNI": partial(begin_login, False),
     "unauthenticated: login with SNI": partial(begin_login, True),
     "unauthenticated: wrong password": guess_password,
     "unauthenticated: silence on the PostgreSQL port": partial(stay_silent, False),
     "unauthenticated: silence on the API port": partial(stay_silent, True),
-    "unauthenticated: malformed request": partial(get, "/", MALFORMED_HEADERS[0]),
-    "unauthenticated: unsigned call": partial(get, "/cluster", b"Host: localhost"),
-    "tenant: metrics": scrape,
+    "unauthenticated: malformed request": partial(send, 400, "/", MALFORMED_HEADERS[0]),
+    "unauthenticated: unsigned call": partial(send, 403, "/", b"Host: localhost", body=b"a=b&" * 6000),
+    "unauthenticated: wrong signature": sign_wrongly,
+    "unauthenticated: health check": partial(send, 200, "/ready", b"Host: localhost"),
     "tenant: login": partial(run_sql, []),
     "tenant: logged statements": partial(
         run_sql, ["SET log_min_duration_statement = 0", *[f"SELECT '{'x' * 4000}'"] * 10]
     ),
+    "tenant: audited statements": partial(run_sql, [f"DO 'BEGIN END /* {'x' * 4000} */'"] * 7),
     "tenant: rewritten rows": partial(
         run_sql, ["UPDATE churn SET v = convert_to(repeat(random()::text, 2000), 'UTF8')"]
     ),
-    **{f"{service}: {name}": partial(call_api, service, name) for service in API_CASES for name in API_CASES[service]},
-    "tenant: huge text": partial(run_sql, ["DO 'BEGIN PERFORM v::text FROM t; END'"]),
+    "tenant: huge text": print_huge_text,
+    **CALLS,
 }
-"""Each makes one attempt and returns its outcome. What it adds to the stack stays open for a thousand attempts."""
+"""Each makes one attempt. It returns OK if the service has done the work, and else the limit that it has met."""
 
 
 def test_every_operation_has_a_case() -> None:
@@ -299,8 +465,24 @@ def test_every_operation_has_a_case() -> None:
 def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
     system.raise_file_limit()
     root = tmp_path_factory.mktemp("saturation")
-    with Service(root, profile="postgres", log_level="info", backup_target=root / "target") as service:
-        yield Scene(service, root / "target")
+    (config := root / "config.toml").write_text("[cluster_settings]\naudit_log = true\n")
+    settings = {"profile": "postgres", "log_level": "info", "backup_target": root / "target", "idle_seconds": 5}
+    settings |= {"stream_targets_allowed": TARGETS, "stream_roles_allowed": ROLES, "clusters_max": 10_000}
+    with running_aws(), Issuer() as issuer, Service(root, "--config", str(config), **settings) as service:
+        yield Scene(service, root / "target", issuer)
+
+
+def attempt(case: Callable[[Tenant], str], tenant: Tenant) -> str:
+    """Return the outcome of a case. Raise any error that is no limit."""
+    try:
+        return case(tenant)
+    except psycopg.errors.DiskFull as error:
+        return str(error.sqlstate)
+    except (ServiceError, ClientError) as error:
+        code = error.code if isinstance(error, ServiceError) else str(error.response["Error"]["Code"])
+        if code not in LIMITS:
+            raise
+        return code
 
 
 @pytest.mark.release
@@ -308,27 +490,40 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
 @pytest.mark.parametrize("name", CASES)
 def test_a_neighbor_works_during_a_flood(scene: Scene, name: str) -> None:
     outcomes, done = Counter[str](), threading.Event()
+    key = scene.service.new_key(account=str(next(_accounts)))
+    command(scene.service, f"fleet quota {key.account} bytes=4MB clusters={3 * THREADS}")
 
     def repeat() -> None:
-        while not done.is_set():
-            with contextlib.ExitStack() as held:
-                for _ in itertools.takewhile(lambda _: not done.is_set(), range(1000 // THREADS)):
-                    outcomes[outcome := CASES[name](scene, held)] += 1
-                    done.wait(0.05 if outcome in THROTTLED else 0.005)
+        tenant = Tenant(scene, key, done)
+        with contextlib.suppress(Ended), tenant.held:
+            for number in itertools.takewhile(lambda _: not done.is_set(), itertools.count(1)):
+                outcomes[outcome := attempt(CASES[name], tenant)] += 1
+                assert outcome == OK or outcome in LIMITS
+                if number % (1000 // THREADS) == 0:
+                    tenant.held.close()
+                done.wait(0.005 if outcome == OK else 0.05)
 
-    def is_saturated() -> bool:
-        """Check that calls have reached the operation, and are not only throttled for an earlier case."""
-        served = sum(count for outcome, count in outcomes.copy().items() if outcome not in THROTTLED)
-        return served >= (THREADS if {*THROTTLED, "54000"} & outcomes.keys() else REPEATS)
+    def has_met_limit() -> bool:
+        return any(outcomes[each] for each in LIMITS)
+
+    def serve_neighbor_when(condition: Callable[[], object]) -> None:
+        until(lambda: condition() or any(each.done() for each in floods))
+        scene.serve_neighbor(requests_backup=name in ("backup: StartBackupJob", "tenant: rewritten rows"))
 
     with ThreadPoolExecutor(THREADS) as threads:
         floods = [threads.submit(repeat) for _ in range(THREADS)]
         try:
-            until(lambda: is_saturated() or any(each.done() for each in floods))
-            scene.serve_neighbor(requests_backup=name in ("backup: StartBackupJob", "tenant: rewritten rows"))
+            serve_neighbor_when(
+                lambda: outcomes[OK] >= (1 if has_met_limit() else THREADS if name in CALLS else REPEATS)
+            )
+            if name in CALLS and not has_met_limit():
+                with _ONE_THREAD:
+                    command(scene.service, f"fleet quota {key.account} calls_per_second=1")
+                serve_neighbor_when(has_met_limit)
         finally:
             done.set()
     for each in floods:
         each.result()
     print(name, dict(outcomes))
-    assert not outcomes.keys() & {"", "500", "InternalServerException", "InternalFailure"}, outcomes
+    assert outcomes[OK]
+    assert has_met_limit() or name not in CALLS

@@ -1,7 +1,8 @@
 """Limits on the rate at which each payer uses something that all share: calls, CPU time, or bytes of the log.
 
 A payer is an account, a cluster, or the address of a client that has not logged in. Use is charged afterward, because
-most costs are known only then. A payer that has exhausted its allowance is refused until time has paid off the excess.
+most costs are known only then. A payer that has exhausted its allowance is refused, or waits, until time has paid off
+the excess.
 """
 
 from __future__ import annotations
@@ -26,6 +27,10 @@ class Allowances:
     def is_exhausted(self, payer: Hashable) -> bool:
         """Check whether a payer has used more than it had saved up."""
         return self._full_at.get(payer, 0.0) > time.monotonic() + self._burst_seconds
+
+    def delay_seconds(self, payer: Hashable) -> float:
+        """Return the time until a payer is no longer exhausted, or 0."""
+        return max(self._full_at.get(payer, 0.0) - time.monotonic() - self._burst_seconds, 0.0)
 
     def charge(self, payer: Hashable, amount: float, per_second: float) -> None:
         """Count an amount against a payer that is allowed `per_second`."""
