@@ -49,9 +49,10 @@ class TimeoutExtension:
                     self.seconds = self.promised_seconds = read_checked(disk, path, float)
             except CorruptData as error:
                 # The longest extension covers any earlier promise. It is not on disk, so it is not promised itself.
-                # It lasts only until the first call of `follow`, which stores and adopts the measured one immediately.
+                # It lasts until those promises have run out, and only then does `follow` store the measured one.
                 logger.warning("%s; using the longest election timeout for now", error)
                 self.seconds = EXTENSION_SECONDS_MAX
+                self._next_at = monotonic() + settings.election_seconds_min + self.seconds
 
     def follow(self, round_trip_seconds: float) -> bool:
         """Adapt to the measured round trip, and return whether an attribute has changed."""
