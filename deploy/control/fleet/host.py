@@ -177,6 +177,7 @@ class FleetHost:
             tasks.spawn(port.accept(each))
         self._serve_requests(links)
         self._publish_soon = tasks.repeat("publish this host's changes", self._publish, PUBLISH_SECONDS)
+        self._nodes.on_new_directory = self._publish_soon
         control.on_rows.append(lambda _: self._connect())
         links.on_change.append(tasks.stay_active)  # The presence changes with each commit, and with each demand.
         self._connect()

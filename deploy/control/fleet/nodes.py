@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace
 
@@ -82,6 +82,7 @@ class LocalNodes:
     ) -> None:
         self.held: dict[str, float] = {}  # since when, on the monotonic clock
         self.has_outdated_keys = False  # the latest attempt to store them has failed or is overdue
+        self.on_new_directory: Callable[[], None] = lambda: None  # `contributions` has one to record
         self._settings = settings
         self._trust = trust
         self._state = control.state
@@ -384,6 +385,8 @@ class LocalNodes:
         if gets_peers and after is not None and not after.is_founder:
             raise FileExistsError(f"{self._store.directory(new.identifier)} has another cluster's files: move it")
         await self._store.save(new)
+        if old is None and after is None:
+            self.on_new_directory()
 
         if gets_peers or _has_skipped_members(before, after):
             await self._supervisor.restart(new.identifier)  # it runs as a single node
