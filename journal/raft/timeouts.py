@@ -48,9 +48,11 @@ class TimeoutExtension:
                 if FILE_NAME in disk.names(settings.directory):
                     self.seconds = self.promised_seconds = read_checked(disk, path, float)
             except CorruptData as error:
-                # The longest extension keeps any earlier promise. `follow` then writes the file again.
+                # The longest extension covers any earlier promise. It is not on disk, so it is not promised itself.
+                # It lasts until those promises have run out, and only then does `follow` store the measured one.
                 logger.warning("%s; using the longest election timeout for now", error)
                 self.seconds = EXTENSION_SECONDS_MAX
+                self._next_at = monotonic() + settings.election_seconds_min + self.seconds
 
     def follow(self, round_trip_seconds: float) -> bool:
         """Adapt to the measured round trip, and return whether an attribute has changed."""

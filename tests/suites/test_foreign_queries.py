@@ -63,6 +63,15 @@ _ARBITRARY_ROWS = {
 """Replacements for the clauses that may choose any rows, so that results can be compared."""
 _PLAN_DEPENDENT = ("21", "22", "23", "54", "55000", "57")
 """The errors that depend on the data that a plan meets, on whether it reaches `lastval`, or on limits and timeouts."""
+_INVALID_TEXT_SEARCH = re.compile(r" in ts(query|vector): ")
+"""Matches the data errors that have the SQLSTATE of a syntax error."""
+
+
+def _depends_on_plan(error: dict[str, str]) -> bool:
+    """Check whether another valid plan might not raise an error. `error` is empty if there is none."""
+    if not error:
+        return False
+    return error["sqlstate"].startswith(_PLAN_DEPENDENT) or bool(_INVALID_TEXT_SEARCH.search(error["message"]))
 
 
 @dataclass
@@ -87,7 +96,7 @@ class Referee:
             verdict = "both fail"
         elif our_state == "0A000":
             verdict = "unsupported"
-        elif (our_state or their_state).startswith(_PLAN_DEPENDENT) or (their_state and not is_deterministic):
+        elif _depends_on_plan(ours.error or theirs.error) or (their_state and not is_deterministic):
             verdict = "undecided"
         elif our_state or their_state:
             verdict = "different"
