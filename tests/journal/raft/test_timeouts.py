@@ -1,6 +1,7 @@
 """Goal: a member keeps the election timeout that it has promised across a restart, even if its file is damaged.
 
-Method: promise the longest extension, restart immediately, and follow a short round trip on a clock that the test advances.
+Method: promise the longest extension, restart immediately, and follow a short round trip on a clock that the test
+advances.
 """
 
 from __future__ import annotations
