@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import nullcontext
+from functools import partial
 from itertools import zip_longest
 from operator import itemgetter
 from typing import Any
@@ -220,6 +221,14 @@ def expressions_key_code(
 
 def produce_distinct(pipe: Pipeline, node: logical.Distinct, scope: Scope, needed: Needed, consume: Consume) -> None:
     """Emit DISTINCT or DISTINCT ON, which keeps the first of each group of equal rows, in input order."""
+    produce = partial(_produce_distinct, pipe, node, scope, needed)
+    if isinstance(node.input, logical.Sort):  # The sort decides how much is computed, as it does in PostgreSQL.
+        produce(consume)
+    else:
+        pipe.produce_completely(node, scope, needed, consume, produce)
+
+
+def _produce_distinct(pipe: Pipeline, node: logical.Distinct, scope: Scope, needed: Needed, consume: Consume) -> None:
     function = pipe.function
     seen, name = function.local("set()", "seen"), function.local("None", "y")
 

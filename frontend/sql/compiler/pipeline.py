@@ -28,7 +28,7 @@ from frontend.sql.compiler.codegen import Binding, Function, FunctionKind, Modul
 from frontend.sql.compiler.expressions import Expressions, is_atom
 from frontend.sql.executor import operators, prefetching, spilling
 from frontend.sql.plan import logical, walk
-from frontend.sql.plan.walk import produced_columns, references
+from frontend.sql.plan.walk import is_volatile, produced_columns, references
 from storage.optimizations import ENABLED
 
 if TYPE_CHECKING:
@@ -172,18 +172,39 @@ class Pipeline:
 
         Return (the list's name, {column id: (index in the row, whether it can be NULL)}).
         """
-        function = self.function
-        rows = function.local("[]", "rows")
         wanted = frozenset(needed) & produced_columns(node)
+        return self._collect(lambda keep: self.produce(node, scope, wanted, keep), wanted)
+
+    def produce_completely(
+        self, node: logical.Plan, scope: Scope, needed: Needed, consume: Consume, produce: Callable[[Consume], None]
+    ) -> None:
+        """Emit a node that removes duplicates, whose code `produce` emits for a given consumer.
+
+        PostgreSQL sorts or hashes all input of such a node before it returns a row. A consumer that stops early must
+        therefore not skip any volatile call. Without such calls, each row is passed on immediately.
+        """
+        if not is_volatile(node):
+            produce(consume)
+            return
+        self.row_goal = None
+        rows, places = self._collect(produce, needed & produced_columns(node))
+        row = self.module.fresh("r")
+        with self.function.loop(row, rows):
+            consume({**scope, **self.unpack(row, places)})
+
+    def _collect(
+        self, produce: Callable[[Consume], None], wanted: frozenset[int]
+    ) -> tuple[str, dict[int, tuple[int, bool]]]:
+        rows = self.function.local("[]", "rows")
         places: dict[int, tuple[int, bool]] = {}
 
-        def consume(inner: Scope) -> None:
+        def keep(inner: Scope) -> None:
             code, found, _ = self.pack(inner, wanted)
             places.update(found)
-            function.line(f"{rows}.append({code})")
+            self.function.line(f"{rows}.append({code})")
 
         with self.spilling_rows(rows):
-            self.produce(node, scope, wanted, consume)
+            produce(keep)
         return rows, places
 
     # ── separate functions ─────────────────────────────────────────────────────────────────────────────────────────

@@ -35,7 +35,13 @@ def produce_set_operation(
     )
     found = scope | row_bindings(row, [node.columns[place].id for place in wanted])
 
-    pipe.consume_batches(call, row, lambda: consume(found))
+    def produce(consumer: Consume) -> None:
+        pipe.consume_batches(call, row, lambda: consumer(found))
+
+    if is_appended:
+        produce(consume)
+    else:
+        pipe.produce_completely(node, scope, needed, consume, produce)
 
 
 def _rows(pipe: Pipeline, node: logical.SetOperation, wanted: list[int], goal: str | None, scope: Scope) -> None:
