@@ -18,15 +18,16 @@ The class gets the method unchanged, until a test calls `enable`. Code that is n
 from __future__ import annotations
 
 import functools
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterator
+from contextlib import contextmanager
 from typing import Any, TypeVar, cast
 
 Check = Generator[None, Any, None]
 _Method = TypeVar("_Method", bound=Callable[..., Any])
 
 _is_enabled = False
-_waiting: list[tuple[type, str, _CheckedMethod]] = []
-"""(class, name, method) of the methods whose checks are not installed yet."""
+_methods: list[tuple[type, str, _CheckedMethod]] = []
+"""(class, name, method) of all methods that have a check."""
 
 
 def checked_by(check: Callable[..., Check]) -> Callable[[_Method], _Method]:
@@ -40,11 +41,27 @@ def checked_by(check: Callable[..., Check]) -> Callable[[_Method], _Method]:
 
 def enable() -> None:
     """Install the checks for the rest of this process, also those of classes that are imported later."""
+    _install(is_enabled=True)
+
+
+@contextmanager
+def disabled() -> Iterator[None]:
+    """Leave the checks out of the objects that are created and used inside the block, for a test that measures."""
+    was_enabled = _is_enabled
+    _install(is_enabled=False)
+    try:
+        yield
+    finally:
+        _install(is_enabled=was_enabled)
+
+
+def _install(*, is_enabled: bool) -> None:
     global _is_enabled
-    _is_enabled = True
-    while _waiting:
-        owner, name, method = _waiting.pop()
-        setattr(owner, name, method.with_check())
+    if is_enabled == _is_enabled:
+        return  # A test may have patched a method since then.
+    _is_enabled = is_enabled
+    for owner, name, method in _methods:
+        setattr(owner, name, method.installed())
 
 
 class _CheckedMethod:
@@ -56,13 +73,13 @@ class _CheckedMethod:
 
     def __set_name__(self, owner: type, name: str) -> None:
         """Put the function in place of this object. Python calls this when it has created the class."""
-        if _is_enabled:
-            setattr(owner, name, self.with_check())
-        else:
-            setattr(owner, name, self._method)
-            _waiting.append((owner, name, self))
+        setattr(owner, name, self.installed())
+        _methods.append((owner, name, self))
 
-    def with_check(self) -> Callable[..., Any]:
+    def installed(self) -> Callable[..., Any]:
+        """Return the method as it is, or with its check while checks are enabled."""
+        if not _is_enabled:
+            return self._method
         method, check = self._method, self._check
 
         @functools.wraps(method)

@@ -21,6 +21,7 @@ from typing import Any
 import pytest
 
 from frontend.wire.codec.messages import message
+from journal import invariants
 from tests.frontend.bench_transactions import SCRIPTS, STATEMENTS, SYNC, TAIL
 from tests.frontend.session.test_read_barrier import Client, run
 
@@ -89,5 +90,6 @@ def test_bytecodes_per_transaction(tmp_path: Path) -> None:
             steps = [_messages(step, protocol) for step in SCRIPTS[script]]
             counts[script, protocol] = min([sum([await _bytecodes(client, each) for each in steps]) for _ in range(8)])
 
-    run(tmp_path, work)
+    with invariants.disabled():  # A node runs without the journal's checks.
+        run(tmp_path, work)
     assert {name: count for name, count in counts.items() if count > BYTECODES_MAX[name]} == {}
