@@ -125,8 +125,9 @@ def refusal(verdict: Verdict) -> SqlError:
         return SqlError(
             "53100",
             f"could not commit the transaction: {OVER_QUOTA}",
-            detail="The quota limits the size of the account's tables, and their disk space including history.",
-            hint="Use DELETE, TRUNCATE or DROP, delete a cluster, or ask the operator to run `boreal fleet quota`.",
+            detail="Quotas limit the account's tables, their disk space including history, and its backups.",
+            hint="Ask the operator which one it is: `boreal fleet quota` shows and changes them. For tables, use "
+            "DELETE, TRUNCATE or DROP, or delete a cluster. For backups, delete a recovery point.",
         )
     if outcome == Outcome.DISK_FULL:
         return SqlError(

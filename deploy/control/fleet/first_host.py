@@ -67,7 +67,9 @@ async def ensure_fleet(settings: ServiceSettings) -> None:
         replace_file(settings.fleet_key_file, reordered.text().encode())
         await found(settings, is_alone=True)
     elif not (has_only_this_host or settings.fleet_host):
-        raise ConfigError(f"{directory} belongs to a fleet: set fleet_host, or start it with its --regions")
+        refusal = ConfigError(f"{directory} belongs to a fleet, which knows it as {read_host(directory).address}")
+        refusal.next_step = "Give that address with --fleet-host. A fleet on one machine needs its --regions instead."
+        raise refusal
 
 
 def _was_alone(directory: Path) -> bool:

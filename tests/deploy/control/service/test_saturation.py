@@ -513,9 +513,8 @@ def test_a_neighbor_works_during_a_flood(scene: Scene, name: str) -> None:
     with ThreadPoolExecutor(THREADS) as threads:
         floods = [threads.submit(repeat) for _ in range(THREADS)]
         try:
-            serve_neighbor_when(
-                lambda: outcomes[OK] >= (1 if has_met_limit() else THREADS if name in CALLS else REPEATS)
-            )
+            wanted_count = THREADS if name in CALLS else REPEATS
+            serve_neighbor_when(lambda: outcomes[OK] >= (1 if has_met_limit() else wanted_count))
             if name in CALLS and not has_met_limit():
                 with _ONE_THREAD:
                     command(scene.service, f"fleet quota {key.account} calls_per_second=1")
