@@ -15,7 +15,8 @@ import os
 import re
 import select
 import socket
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+import threading
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Self
 
 import psycopg
@@ -30,6 +31,7 @@ _VERBOSE = 2
 """libpq's PQERRORS_VERBOSE."""
 _EVENTS: dict[int, int] = {pq.PollingStatus.READING: select.POLLIN, pq.PollingStatus.WRITING: select.POLLOUT}
 _ERRNO_BY_TEXT = {os.strerror(number): number for number in errno.errorcode}
+_ENVIRONMENT_LOCK = threading.Lock()
 
 Row = list[Any]
 """Each value is a string, or None for NULL."""
@@ -50,7 +52,7 @@ class SqlConnection:
 
     Attributes:
         timeout_seconds: The limit on each wait for the server, after which TimeoutError is raised, or None.
-        on_notice: Gets each notice, which is valid only during the call.
+        on_notice: Gets each notice, which is valid only during the call. The method that is reading raises its errors.
     """
 
     pgconn: PGconn
@@ -58,6 +60,7 @@ class SqlConnection:
     def __init__(self, timeout_seconds: float | None = None) -> None:
         self.timeout_seconds = timeout_seconds
         self.on_notice: Callable[[Diagnostic], None] = lambda _: None
+        self._notice_error: BaseException | None = None
 
     def __enter__(self) -> Self:
         return self
@@ -75,13 +78,16 @@ class SqlConnection:
         """
         # A database's owner can set its encoding, and in some a character would come back as a backslash.
         fixed = {"client_encoding": "UTF8", "gssencmode": "disable"}
-        self.pgconn = pq.PGconn.connect_start(os.fsencode(make_conninfo("", **_defaults() | {**parameters, **fixed})))
-        self.pgconn.notice_handler = lambda notice: self.on_notice(Diagnostic(notice, self.encoding))
+        with _without_variables():
+            self.pgconn = pq.PGconn.connect_start(os.fsencode(make_conninfo("", **{**parameters, **fixed})))
+        next(receiver := self._receive_notices())
+        self.pgconn.notice_handler = receiver.send
         try:
             self._log_in()
             self.pgconn.nonblocking = 1
             # libpq cannot prepare a cancel request any more once the connection has failed.
-            self._cancel = self.pgconn.cancel_conn()
+            with _without_variables():
+                self._cancel = self.pgconn.cancel_conn()
             # libpq closes its descriptor on an error, and another thread may then get the same number.
             self._socket = socket.socket(fileno=os.dup(self.pgconn.socket))
         except BaseException:
@@ -97,7 +103,25 @@ class SqlConnection:
             if "\n" in text or progress == pq.PollingStatus.FAILED:
                 raise _login_error(text, needs_password=self.pgconn.needs_password)
             _wait(self.pgconn.socket, _EVENTS[progress], self.timeout_seconds)
-            progress = self.pgconn.connect_poll()
+            with _without_variables():  # libpq reads PGTZ and PGDATESTYLE when it sends the start-up message
+                progress = self.pgconn.connect_poll()
+
+    def _receive_notices(self) -> Generator[None, PGresult, None]:
+        """Pass notices to `on_notice`, and keep any exception, because psycopg discards those of its callbacks.
+
+        This is a generator so that it is entered within `try`. A function would get a pending Ctrl-C before that.
+        """
+        while True:
+            try:
+                while True:
+                    self.on_notice(Diagnostic((yield), self.encoding))
+            except (KeyboardInterrupt, Exception) as error:
+                self._notice_error = self._notice_error or error
+
+    def _raise_notice_error(self) -> None:
+        error, self._notice_error = self._notice_error, None
+        if error is not None:
+            raise error
 
     def close(self) -> None:
         """Close the connection, if it is still open."""
@@ -154,7 +178,9 @@ class SqlConnection:
         while True:
             while self.pgconn.is_busy():
                 self._receive()
-            if (result := self.pgconn.get_result()) is None:
+            result = self.pgconn.get_result()
+            self._raise_notice_error()
+            if result is None:
                 return
             if result.status == pq.ExecStatus.FATAL_ERROR and Diagnostic(result).sqlstate is None:
                 raise error_from_result(result)  # this is libpq's own report of a failed connection
@@ -207,6 +233,7 @@ class SqlConnection:
         return last
 
     def _flush(self) -> None:
+        self._raise_notice_error()
         while self.pgconn.flush():
             # The server may itself be waiting to write.
             if _wait(self.pgconn.socket, select.POLLIN | select.POLLOUT, self.timeout_seconds) & select.POLLIN:
@@ -215,6 +242,7 @@ class SqlConnection:
     def _receive(self) -> None:
         while self.pgconn.notifies() is not None:  # libpq would keep them without a limit
             pass
+        self._raise_notice_error()
         _wait(self.pgconn.socket, select.POLLIN, self.timeout_seconds)
         self.pgconn.consume_input()
 
@@ -228,13 +256,21 @@ def _wait(descriptor: int, events: int, seconds_max: float | None) -> int:
     return ready[0][1]
 
 
-def _defaults() -> dict[str, str]:
-    """Return libpq's own default for each parameter that a variable would set. No value disables PGSERVICE."""
-    return {
-        option.keyword.decode(): (option.compiled or b"").decode()
-        for option in pq.Conninfo.get_defaults()
-        if option.envvar and option.envvar in os.environb and option.keyword != b"service"
-    }
+@contextlib.contextmanager
+def _without_variables() -> Iterator[None]:
+    """Hide libpq's variables from C code during a block that does not wait. `os.environ` keeps them.
+
+    Parameters cannot override all of them: no value disables PGSERVICE, and PGTZ has no parameter.
+    """
+    with _ENVIRONMENT_LOCK:
+        variables = {name: value for name, value in os.environ.copy().items() if name.startswith("PG")}
+        try:
+            for name in variables:
+                os.unsetenv(name)
+            yield
+        finally:
+            for name, value in variables.items():
+                os.putenv(name, value)
 
 
 def _report_sqlstates(pgconn: PGconn) -> None:

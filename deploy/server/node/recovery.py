@@ -12,7 +12,7 @@ from deploy.server.backup.listing import exact_time
 from deploy.server.config import Config, ConfigError
 from deploy.server.data.disk_space import DiskSpace
 from deploy.server.data.view_consumer import BASE_NAME, VIEW_NAME, install_received_base
-from deploy.server.data_directory import lock, refuse_unfinished
+from deploy.server.data_directory import holder, lock, refuse_unfinished
 from deploy.server.keys.directory import unlock_for_command
 from deploy.server.node.member import replica_settings
 from journal.errors import CorruptData
@@ -36,11 +36,12 @@ def recover_member(config: Config, confirm: Callable[[str], None]) -> bool:
         Whether the member has the tables. If not, its journal stays on its timeline, so it can continue a backup.
 
     Raises:
-        BorealError, OSError: The directory has no journal, or is in use or damaged.
+        BorealError, OSError: The directory has no journal, is in use or damaged, or belongs to a running host.
     """
     directory, disk = Path(config.node.data_directory), SystemDisk()
     if directory.stat().st_uid != os.geteuid():
         raise PermissionError(f"run this command as the owner of {directory}, so that the node can open the new files")
+    _refuse_running_host(directory)
     os.umask(0o077)
     unlock_for_command(directory)
     if not (directory / "journal").is_dir():
@@ -61,6 +62,15 @@ def recover_member(config: Config, confirm: Callable[[str], None]) -> bool:
         else:
             survivor.complete_events(disk, settings)
     return has_tables
+
+
+def _refuse_running_host(directory: Path) -> None:
+    """Raise ConfigError for HOST/clusters/ID/data while the host runs. A sleeping member does not hold its lock."""
+    clusters = directory.resolve().parent.parent
+    if clusters.name == "clusters" and holder(clusters.parent) is not None:
+        refusal = ConfigError(f"{directory} belongs to the running host in {clusters.parent}")
+        refusal.next_step = "Recover a copy of the directory, because the member could not rejoin its cluster."
+        raise refusal
 
 
 def _has_tables(directory: Path) -> bool:

@@ -252,11 +252,13 @@ def database(**settings: Setting) -> Iterator[Database]:
 
 def _run_as_superuser(host: str, port: int, statement: str) -> None:
     """Run a statement within the time limit. Raise psycopg.Error."""
-    # libpq's variables are meant for the test's own connections, so each gets its default. No value disables PGSERVICE.
+    # libpq's variables, and the service in PGSERVICE, are meant for the test's own connections. So every parameter gets
+    # its default. libpq does not report three of these, and refuses an empty value for them.
+    unreported = {b"sslcertmode": b"allow", b"min_protocol_version": b"3.0", b"max_protocol_version": b"3.0"}
     login = {
-        option.keyword.decode(): (option.compiled or b"").decode()
+        option.keyword.decode(): (option.compiled or unreported.get(option.keyword, b"")).decode()
         for option in psycopg.pq.Conninfo.get_defaults()
-        if option.envvar and option.envvar in os.environb and option.keyword != b"service"
+        if option.envvar and option.keyword != b"service"
     }
     login |= {"host": host, "port": str(port), "user": _SUPERUSER, "dbname": "postgres", "sslmode": "disable"}
     login |= {"connect_timeout": f"{_TIMEOUT_SECONDS:.0f}", "client_encoding": "UTF8"}

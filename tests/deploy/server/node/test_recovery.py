@@ -7,7 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from deploy.server.config import load
+from deploy.server.config import ConfigError, load
+from deploy.server.data_directory import lock
 from deploy.server.node.recovery import recover_member
 from journal.log.raft_log import RaftLog
 from storage.view import StorageView
@@ -49,6 +50,15 @@ def test_a_survivor_keeps_what_only_its_raft_log_has(tmp_path: Path, monkeypatch
         connection.execute("DELETE FROM t WHERE n = 2")
         row = connection.execute("SELECT count(*), min(timeline_id) > 1 FROM t, pg_control_checkpoint()").fetchone()
         assert row == (1998, True)
+
+
+def test_the_sleeping_member_of_a_running_host_is_refused(tmp_path: Path) -> None:
+    data = tmp_path / "clusters" / ("a" * 26) / "data"
+    (data / "journal").mkdir(parents=True)
+    (link := tmp_path / "link").symlink_to(data)
+    for path in (data, link):
+        with lock(tmp_path), pytest.raises(ConfigError, match="running host"):
+            recover_member(load(None, {}, {"data_directory": str(path)}), print)
 
 
 @pytest.mark.release

@@ -208,6 +208,7 @@ def test_variables_do_not_affect_a_named_node(server: Server) -> None:
     variables = (
         "PGHOSTADDR=192.0.2.1 PGSSLMODE=verify-full PGREQUIREAUTH=md5 PGOPTIONS=-cx PGTARGETSESSIONATTRS=standby"
     )
+    variables += " PGSERVICE=none PGSSLCERTMODE=allow PGMAXPROTOCOLVERSION=latest PGTZ=nowhere"
     assert paste(f"{variables} {BOREAL} sql --socket {server.data} --plain -c 'SELECT 1'").stdout == "1\n"
 
 
@@ -238,9 +239,7 @@ def test_without_locust_and_pgcli(server: Server, monkeypatch: pytest.MonkeyPatc
 
 
 def test_a_server_starts_without_the_driver() -> None:
-    modules = (
-        "deploy.tools.cli.main, deploy.server.node.server, deploy.control.service.server, deploy.control.fleet.host"
-    )
+    modules = "deploy.tools.cli.main, deploy.server.node.server, deploy.control.fleet.server, deploy.control.fleet.host"
     subprocess.run([sys.executable, "-c", f"import sys, {modules}; assert 'psycopg' not in sys.modules"], check=True)
 
 
@@ -267,6 +266,12 @@ def test_ctrl_c_cancels_the_statement(server: Server) -> None:
         assert process.communicate()[1].strip() == b"Aborted!"
         while connection.execute(sleeping).fetchone() != (0,):
             time.sleep(0.05)
+
+
+def test_ctrl_c_is_not_lost_among_notices(server: Server) -> None:
+    interrupt = Mock(side_effect=KeyboardInterrupt)
+    with Client(Target(port=server.port), on_notice=interrupt) as connection, pytest.raises(KeyboardInterrupt):
+        connection.run("DO $$BEGIN RAISE NOTICE 'interrupted here'; END$$")
 
 
 def test_a_closed_pipe_ends_the_command_silently(server: Server) -> None:

@@ -67,6 +67,16 @@ def test_a_node_that_requires_passwords_is_small_and_is_removed(tmp_path_factory
     assert not processes_using(data)
 
 
+def test_libpqs_variables_do_not_redirect_the_fixture(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "services").write_text("[other]\nhostaddr=127.0.0.2\n")
+    with Node() as node:
+        monkeypatch.setenv("PGSERVICEFILE", str(tmp_path / "services"))
+        monkeypatch.setenv("PGSERVICE", "other")
+        monkeypatch.setenv("PGSSLCERTMODE", "allow")
+        with node.database() as created, psycopg.connect(created.dsn, hostaddr="127.0.0.1") as connection:
+            assert connection.execute("SELECT current_database()").fetchone() == (created.name,)
+
+
 def test_a_misspelled_setting_is_reported_as_an_argument() -> None:
     message = r"Error: argument retention_hour: .*did you mean retention_hours\?"
     with pytest.raises(NodeError, match=message), Node(retention_hour=1):
