@@ -86,7 +86,7 @@ def test_a_data_directory_and_a_backup_from_before_the_first_release(tmp_path: P
         with node.connect() as connection:
             for statement in MADE:
                 connection.execute(statement)
-        boreal("data", "backup", tmp_path / "backup", "--data", node.data)
+        boreal("backup", tmp_path / "backup", "--data", node.data)  # that build has no `data` group
         assert node.stop() == 0
     node.checkout = restored.checkout
     boreal("data", "restore", tmp_path / "backup", "--data", restored.data)
