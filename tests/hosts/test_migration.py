@@ -5,6 +5,7 @@ Method: the last build whose `boreal hosts` deployed single clusters installs on
 
 from __future__ import annotations
 
+import importlib.metadata
 import sys
 import tempfile
 from contextlib import closing
@@ -28,6 +29,14 @@ print(session.execute("INSERT INTO t VALUES (DEFAULT) RETURNING (SELECT count(*)
 """
 
 
+def declare_the_earlier_driver(tree: Path) -> None:
+    """Add pg8000 to the installed Boreal's dependencies for a build in this tree, which packages those."""
+    installed = importlib.metadata.distribution("boreal-db").read_text("METADATA")
+    assert installed is not None
+    (folder := tree / "boreal_db-0.dist-info").mkdir()
+    (folder / "METADATA").write_text(installed.replace("Requires-Dist:", "Requires-Dist: pg8000\nRequires-Dist:", 1))
+
+
 def test_a_cluster_moves_into_a_fleet_on_its_hosts(tmp_path: Path) -> None:
     old, new = tmp_path / "shop.toml", tmp_path / "fleet.toml"
     hosts = "".join(f'hosts.{name} = {{ address = "{each}", region = "north" }}\n' for name, each in ADDRESSES.items())
@@ -37,6 +46,7 @@ def test_a_cluster_moves_into_a_fleet_on_its_hosts(tmp_path: Path) -> None:
     with closing(Machines(place, ADDRESSES)) as machines, checkout("413cc1c3") as earlier:
         machines.boot()
         n1, operator = machines.all[0], Operator(machines, tmp_path)
+        declare_the_earlier_driver(earlier)
         package = run(sys.executable, "-c", BUILD, place / "packages", cwd=earlier).strip()  # this needs the network
         command = ("hosts", "deploy", old, "--yes", "--package", package)
         done = machines.operate("env", "-C", earlier, sys.executable, "-m", "deploy.cli", *command)
