@@ -11,16 +11,19 @@ from __future__ import annotations
 
 import contextlib
 import json
+import re
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Literal
 
 import psycopg
+import sqlglot
 from psycopg.errors import Diagnostic
 from psycopg.pq import ExecStatus, TransactionStatus
 from psycopg.pq.abc import PGresult
 from pydantic import JsonValue
+from sqlglot import exp
 
 from deploy.server.sql_connection import SqlConnection
 from journal.errors import BorealError
@@ -273,7 +276,7 @@ class Session:
         """
         values = [each if each is None or isinstance(each, str) else json.dumps(each) for each in parameters]
         with self._running():
-            self._connection.send(sql, values)
+            self._connection.send(_with_limit(sql, rows_max + 1) if stops_early else sql, values)
             self._connection.pgconn.set_single_row_mode()
             return self._receive(sql, rows_max, bytes_max, stops_early=stops_early)
 
@@ -335,6 +338,22 @@ class Session:
         if self._error is not None:
             raise StatementError("The database reported an error.", **self._error)
         return result
+
+
+def _with_limit(sql: str, row_count: int) -> str:
+    """Append LIMIT to a SELECT that has none, so that the node computes no rows that would be dropped.
+
+    Any other text is returned as it is, and its rows are cut off when they arrive.
+    """
+    text = sql.rstrip("; \t\r\n")
+    if ";" in text or not re.match(r"(?i)[\s(]*(select|with)\b", text):
+        return sql
+    try:
+        tree = sqlglot.parse_one(text, read="postgres")
+    except (sqlglot.errors.SqlglotError, RecursionError):  # The node decides whether it is valid.
+        return sql
+    is_unlimited = isinstance(tree, exp.Select | exp.SetOperation) and tree.args.get("limit") is None
+    return f"{text}\nLIMIT {row_count}" if is_unlimited else sql
 
 
 def _row_bytes(part: PGresult) -> int:

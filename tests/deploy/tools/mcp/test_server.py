@@ -646,3 +646,21 @@ def test_health_shows_a_lock_wait(node: Server, reader: Agent) -> None:
         holder.rollback()
         while waiter.pgconn.get_result():
             pass
+
+
+@pytest.mark.parametrize(
+    "sql",
+    [
+        "SELECT 60 / (5 - n) FROM generate_series(1, 9) n",
+        "select 60 / (5 - n) from generate_series(1, 9) n;\n",
+        "SELECT 60 / (5 - n) FROM generate_series(1, 9) n OFFSET 0 -- all of them",
+        "WITH s AS (SELECT generate_series(1, 9) n) SELECT 60 / (5 - n) FROM s UNION ALL SELECT 1",
+        "SELECT 60 / (5 - n) FROM generate_series(1, 9) n LIMIT 4",
+        "SELECT 60 / (5 - n) FROM generate_series(1, 4) n LIMIT ALL",
+        "(SELECT 60 / (5 - n) FROM generate_series(1, 9) n FETCH FIRST 4 ROWS ONLY)",
+        "SELECT 15 UNION ALL SELECT 20 UNION ALL SELECT 30 UNION ALL SELECT 60 LIMIT 4",
+    ],
+)
+def test_a_query_computes_no_rows_that_it_drops(reader: Agent, sql: str) -> None:
+    """The fifth row divides by zero."""
+    assert reader.query(sql=sql, limit=3)["rows"] == [["15"], ["20"], ["30"]]
