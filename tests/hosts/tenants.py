@@ -172,7 +172,7 @@ def takeover() -> None:
     policy = json.dumps({"Version": "2012-10-17", "Statement": [allow]})
     hostile.client.call("PutClusterPolicy", identifier=hostile.id, policy=policy)
     restart(fleet_host="127.0.0.1", data_directory=str(SERVICE))
-    wait_until(lambda: all((each.data.parent / "peer.key").exists() for each in (victim, hostile)))
+    wait_until((SERVICE / "clusters/system/peer.key").exists)  # on one host, only this cluster is a member
     session = victim.fill().connect()
     assert hostile.run("SELECT 1", client=victim.client) == [[1]]
     service, system = shell("systemctl show -P MainPID boreal-serve").strip(), SERVICE / "clusters/system/data"
