@@ -9,11 +9,12 @@ any id below it may have been used. The mark advances by `_RESERVED_US` whenever
 starts at the mark.
 
 The mark is overwritten in place, alternating between two slots. A torn write therefore leaves the other slot intact,
-and a full disk does not matter.
+and a full disk does not matter. It is kept in two files. After a restart the ids are ahead of the clock, so a node that
+had lost its only copy of the newest mark would start at the same id again.
 
 A transaction whose id SQL reveals gets an `ordered_id` instead (`frontend.services.transaction_registry`).
 
-Hot path: `TransactionIds.next` runs once per writing transaction, with one write and fsync per `_RESERVED_US` of ids.
+Hot path: `TransactionIds.next` runs once per writing transaction, with two fsyncs per `_RESERVED_US` of ids.
 """
 
 from __future__ import annotations
@@ -53,7 +54,7 @@ _RESERVED_US = 4_000_000
 `journal.proposals.transaction_status` allows for this with `CLOCKS_APART_US_MAX`.
 """
 
-_NAME = "transaction-ids"
+_NAMES = ("transaction-ids", "transaction-ids-copy")
 _SLOT = struct.Struct("<QI")  # the mark (µs) and its CRC
 _SLOT_BYTES = 512  # One sector each, so that a torn write damages only one slot.
 _SLOTS = 2
@@ -209,19 +210,41 @@ def node_of_transaction(txid: int) -> int:
 
 
 class IdMark:
-    """The file that stores the high-water mark of transaction ids.
-
-    Attributes:
-        us: Ids up to this timestamp (µs) may have been used.
+    """The high-water mark of transaction ids, which survives damage to either of its two files.
 
     Raises:
-        NodeFatal: The file cannot be created.
+        NodeFatal: A file cannot be created.
     """
 
     def __init__(self, disk: Disk, directory: str) -> None:
-        self._path = f"{directory}/{_NAME}"
+        self._files = [_MarkFile(disk, directory, name) for name in _NAMES]
+
+    @property
+    def us(self) -> int:
+        """Return the timestamp (µs) up to which ids may have been used."""
+        return max(file.us for file in self._files)
+
+    def write(self, us: int) -> None:
+        """Durably record that ids with timestamps up to `us` (µs) may have been used.
+
+        Raises NodeFatal on an I/O error.
+        """
+        for file in self._files:
+            file.write(us)
+
+    def close(self) -> None:
+        """Close the files."""
+        for file in self._files:
+            file.close()
+
+
+class _MarkFile:
+    """One copy of the mark, in two slots. `us` is its newest valid mark, or 0."""
+
+    def __init__(self, disk: Disk, directory: str, name: str) -> None:
+        self._path = f"{directory}/{name}"
         with fatal_io(f"cannot create {self._path}"):
-            is_new = _NAME not in disk.names(directory)
+            is_new = name not in disk.names(directory)
             self._file: DiskFile = disk.open(self._path, create=True)
             content = ForgivingReader(self._file).read(_SLOTS * _SLOT_BYTES, 0)
             if is_new or not content.strip(b"\0"):
@@ -235,18 +258,14 @@ class IdMark:
         slots = [content[place * _SLOT_BYTES :][: _SLOT.size] for place in range(_SLOTS)]
         marks = [_read(slot) for slot in slots]
         if not any(marks) and content.strip(b"\0"):
-            # Ids follow the clock, so the mark matters only if the clock has gone back too.
-            logger.warning("%s is damaged; transaction ids continue after the last commit timestamp", self._path)
+            logger.warning("%s is damaged, and is rewritten when transaction ids are next reserved", self._path)
 
         # The next write goes to the other slot, so that this mark survives if the write is torn.
         self.us = max(marks)
         self._next = 1 - marks.index(self.us) if self.us else 0
 
     def write(self, us: int) -> None:
-        """Durably record that ids with timestamps up to `us` (µs) may have been used.
-
-        Raises NodeFatal on an I/O error.
-        """
+        """Durably store a mark. Raises NodeFatal on an I/O error."""
         mark = us.to_bytes(8, "little")
         try:
             self._file.write(_SLOT.pack(us, zlib.crc32(mark)), self._next * _SLOT_BYTES)

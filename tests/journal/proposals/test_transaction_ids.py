@@ -18,6 +18,8 @@ from journal.proposals.transaction_ids import BLOCK_MAX, IdMark, TransactionIds,
 from tests.journal.simulated import Loss, SimulatedDisk
 from tests.journal.test_event import Wall
 
+MARK_PATHS = ("/j/transaction-ids", "/j/transaction-ids-copy")
+
 
 def disk_with_directory() -> SimulatedDisk:
     disk = SimulatedDisk()
@@ -74,16 +76,37 @@ def test_torn_mark_falls_back_to_the_previous_one(caplog: pytest.LogCaptureFixtu
     mark = IdMark(disk, "/j")
     mark.write(1_000)
     mark.write(2_000)
-    file = disk.open("/j/transaction-ids")
-    file.write(b"\xff" * 5, 512)
+    files = [disk.open(path) for path in MARK_PATHS]
+    for file in files:
+        file.write(b"\xff" * 5, 512)
     again = IdMark(disk, "/j")
     assert again.us == 1_000
     again.write(3_000)
     assert IdMark(disk, "/j").us == 3_000
-    file.write(b"\xff" * 5, 0)
-    file.write(b"\xff" * 5, 512)
+    for file in files:
+        file.write(b"\xff" * 5, 0)
+        file.write(b"\xff" * 5, 512)
     assert IdMark(disk, "/j").us == 0  # the node starts, and its ids follow the last commit timestamp
     assert "/j/transaction-ids is damaged" in caplog.text
+
+
+@pytest.mark.parametrize("path", MARK_PATHS)
+@pytest.mark.parametrize("damage", ["lost write", "newest slot", "zeros", "removed"])
+def test_no_id_is_used_again_after_damage_to_one_file(path: str, damage: str) -> None:
+    """Check quick restarts, after which the ids are ahead of the clock and only the mark keeps them unique."""
+    disk, wall = disk_with_directory(), Wall()
+    used = [ids_of(disk, wall).next()]
+    older = disk.content(path)
+    used.append(ids_of(disk, wall).next())
+
+    if damage == "removed":
+        disk.remove(path)
+    elif damage == "newest slot":
+        disk.open(path).write(b"\xff" * 5, 512)
+    else:
+        disk.open(path).write(older if damage == "lost write" else bytes(len(older)), 0)
+
+    assert ids_of(disk, wall).next() > max(used)
 
 
 def test_ids_are_reserved_seldom_and_a_failure_hands_out_none() -> None:
