@@ -361,8 +361,6 @@ class FleetHost:
         for identifier, since in self._nodes.held.items():
             if since > max(self._started_at + WAKING_SECONDS, time.monotonic() - WAKING_SECONDS):
                 continue  # on a busy host, some cluster is always waking
-            if (record := self._store.get(identifier)) is not None and record.membership is None:
-                continue  # a single node has no peers to catch up with, and its clients wait while it wakes
             if identifier in self._supervisor.locked or identifier in self._supervisor.crashing:
                 continue
             if not await is_ready(self._store.directory(identifier)) and identifier in self._nodes.held:

@@ -224,8 +224,12 @@ class LocalNodes:
 
     def _hold(self) -> None:
         demanded = {SYSTEM}.union(*(presence.demanded for presence in self._links.present.values()))
+        # A single node has no peers to run for. Its own demand would hold it, and so start it again when it exits.
+        records = filter(None, (self._store.get(each) for key in demanded for each in self._identifiers.get(key, ())))
+        identifiers = [each.identifier for each in records if each.membership is not None]
+
         now = time.monotonic()
-        self.held = {each: self.held.get(each, now) for key in demanded for each in self._identifiers.get(key, ())}
+        self.held = {each: self.held.get(each, now) for each in identifiers}
         self._supervisor.hold(frozenset(self.held))
 
     def _on_cloned(self) -> None:

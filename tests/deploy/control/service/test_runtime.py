@@ -337,6 +337,19 @@ def test_webhooks_are_delivered_across_sleep_and_a_killed_service(service: Servi
         assert [number for _, number in receiver.rows()] == [1, 2]
 
 
+def test_one_client_wakes_a_cluster_once(service: Service) -> None:
+    cluster = service.create()
+    service.query(cluster, "SELECT 1")
+    wait_until(lambda: service.sleep_count(cluster))
+
+    # Starts are in order, so a needless one would precede the start of another cluster.
+    other = service.create()
+    service.query(other, "SELECT 1")
+    wait_until(lambda: service.sleep_count(other))
+    assert cluster not in service.awake()
+    assert service.sleep_count(cluster) == 1
+
+
 def test_statement_statistics_and_usage_outlast_sleep(service: Service) -> None:
     cluster = service.create()
     with service.connect(cluster) as connection:
