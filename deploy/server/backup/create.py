@@ -679,7 +679,10 @@ class BackupWriter:
             return False
         if newest.last < end.last:  # the newest segment is damaged
             return end.last < self._reader.first_position()
-        if not self.keep_seconds or (base is not None and newest.last <= base.position):
+        if not self.keep_seconds:
+            return False
+        # A commit that raced with the last snapshot may share its segment, and would stay for good on an idle node.
+        if base is not None and (newest.last < base.position or newest.first == newest.last == base.position):
             return False
         since_us = (base or self.listing.segments[0]).commit_ts
         return trusted_time() - since_us / 1e6 > KEEP_SHARE * self.keep_seconds

@@ -26,7 +26,7 @@ from deploy.server.backup.archiver import Archiver
 from deploy.server.backup.create import BackupWriter
 from deploy.server.backup.encryption import EncryptingTarget, make_key, read_identities
 from deploy.server.backup.listing import EVENTS
-from deploy.server.backup.prune import read_backup, verify
+from deploy.server.backup.prune import expire, read_backup, verify
 from deploy.server.backup.replay import backup_events
 from deploy.server.backup.target import BackupError, DirectoryTarget, open_target
 from deploy.server.config import Config
@@ -194,6 +194,22 @@ def test_a_merge_that_hangs_delays_no_upload(server: Server, tmp_path: Path, mon
         asyncio.run(member.close())
 
 
+def test_commits_that_share_the_segment_of_a_base_snapshot_expire(server: Server, tmp_path: Path) -> None:
+    commit(server)
+    position = commit(server)
+    writer = BackupWriter(opened(tmp_path / "archive"), server.data)
+    writer.take_base()
+    writer.advance_to_now()
+    writer.keep_seconds = 1e-9
+    assert writer.base_is_due
+
+    writer.take_due_base()
+    writer.advance_to_now()
+    expire(writer.target, time.time_ns() // 1000)
+    assert read_backup(writer.target).segments[0].first > position
+    assert not writer.base_is_due
+
+
 @pytest.mark.slow
 def test_old_objects_expire_although_little_is_written(tmp_path: Path) -> None:
     target = opened(tmp_path / "archive")
@@ -201,6 +217,7 @@ def test_old_objects_expire_although_little_is_written(tmp_path: Path) -> None:
         commit(server, "CREATE TABLE t (n integer)")
         until(lambda: target.items(EVENTS))
         position = commit(server)
+        commit(server)  # The last event may stay, if a base snapshot is taken at its position.
         until(lambda: read_backup(target).segments[0].first > position)
     assert restored(target, tmp_path / "data").position > position
 
