@@ -47,7 +47,8 @@ ENDED_SECONDS_MAX = 60.0
 WAIT_SHARE_MAX = 0.8
 """The longest single wait allowed for another session, as a fraction of the statement's run time.
 
-A statement that never yields makes it nearly 1.
+A statement that never yields makes it nearly 1. Each statement must take much longer than a garbage collection or a
+fork, which no session can avoid waiting for.
 """
 
 Connection = psycopg.Connection[tuple[object, ...]]
@@ -411,7 +412,7 @@ def test_large_texts(node: Server, connection: Connection) -> None:
     "text",
     [
         "select %s::int where 5 in (" + ", ".join(["12345"] * 40_000) + ")",
-        "select %s::int from " + " natural join ".join(f"t t{number}" for number in range(30)),
+        "select %s::int from " + " natural join ".join(f"t t{number}" for number in range(60)),
         "select "
         + ", ".join(f"coalesce(a, {each}) * {each} + length(b)" for each in range(1500 if FUZZ else 400))
         + " from t where a = %s",
