@@ -101,7 +101,7 @@ class Channel:
         # Per request number, (decoder of the reply, callback).
         self._open: dict[int, tuple[Callable[[msgspec.Raw], Any], Callable[[Any], None]]] = {}
         self._number = 0
-        self._silent_seconds = self._unanswered_count = 0  # both count since the last frame arrived
+        self._silent_seconds = self._unanswered_probes_count = 0  # both count since the last frame arrived
         self._timer = self._loop.call_later(1, self._beat)
 
     def send(self, kind: Kind[Body, Any], body: Body | msgspec.Raw, number: int = 0) -> None:
@@ -176,8 +176,8 @@ class Channel:
 
     def probe(self, unanswered_max: int) -> None:
         """Ask for a sign of life, or close the channel if nothing has arrived since the last `unanswered_max` calls."""
-        if self._unanswered_count < unanswered_max:
-            self._unanswered_count += 1
+        if self._unanswered_probes_count < unanswered_max:
+            self._unanswered_probes_count += 1
             self.send(_PROBE, 0, -1)  # No node knows this kind, so each replies None, and no request has this number.
         elif not self.is_closed:
             logger.info("closed the connection to %s, which does not answer", self.name)
@@ -226,7 +226,7 @@ class Channel:
 
     def _take(self, frame: bytes) -> None:
         """Handle the messages of one frame. Hot path."""
-        self._silent_seconds = self._unanswered_count = 0
+        self._silent_seconds = self._unanswered_probes_count = 0
         for kind, number, body in decode_frame(frame):
             if self.is_closed:  # an earlier message's handler has closed it
                 return

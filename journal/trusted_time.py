@@ -371,11 +371,16 @@ class TrustedClock:
         # time, or since the previous jump.
         if not self.is_confirmed:
             first_us = min(first_us, self._seen_us)
+
+        # A correction need not be exact, so 1% of the jump is allowed. A false match only makes the period longer.
         step_us, previous = agreed.offset_us - self._offset_us, self._jump
         undoes_previous = abs(step_us + previous.size_us) <= TOLERANCE_US + abs(previous.size_us) // 100
         if previous.size_us and (undoes_previous or self._lag_us):  # That jump was wrong too, or has not lasted.
             first_us = min(first_us, previous.after_us)
-        if step_us < 0:  # A commit with a future timestamp may directly follow the one before.
+
+        # A jump backward shows that timestamps were in the future. The first such commit may really have happened at
+        # any time since the commit before it.
+        if step_us < 0:
             first_us = self.commit_before(first_us)
         self.doubts = merged([*self.doubts, (max(first_us, 0), now_us + later_us + TOLERANCE_US)])
 

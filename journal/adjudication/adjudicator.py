@@ -845,7 +845,7 @@ class Adjudicator:
             self._recent.add(event.position, event.commit_ts, event.txid, event.writes, event.locks)
         else:
             is_part = bool(event.part) or event.more
-            touched = _touched(event.commit_ts, event.txid, event.writes, event.locks, has_pieces=is_part)
+            touched = _touched(event.commit_ts, event.txid, event.writes, event.locks, is_part=is_part)
             self._recent.add_large(event.position, touched)
 
         # The first part has the catalog changes.
@@ -928,9 +928,17 @@ def _touched(
     locks: Sequence[Lock],
     *,
     is_noted: bool = True,
-    has_pieces: bool = False,
+    is_part: bool = False,
 ) -> Touched:
-    """Return the record of these writes and locks. Raises IndexError for a kind that they may not have."""
+    """Return the record of these writes and locks.
+
+    Args:
+        is_noted: False to leave the keys out of `LastAccesses`, because the caller checks them by other means.
+        is_part: Whether the writes are from a part of a large event, which may also have chunks and DERIVE steps.
+
+    Raises:
+        IndexError: A write or lock has a kind that it may not have. `judge` turns that into MALFORMED.
+    """
     keys: list[bytes] = []
     kinds: list[int] = []
     for key, _, kind in writes:
@@ -941,7 +949,7 @@ def _touched(
         kinds.append(kind)
 
     # An unknown kind must be refused now, because later checks use each kind as an index into `STRENGTH`.
-    write_kinds = _PART_KINDS if has_pieces else _WRITE_KINDS
+    write_kinds = _PART_KINDS if is_part else _WRITE_KINDS
     if not (write_kinds.issuperset(kinds[: len(writes)]) and _LOCK_KINDS.issuperset(kinds[len(writes) :])):
         raise IndexError(f"unknown kind of write or lock: {min(kinds)} … {max(kinds)}")
     return Touched(commit_ts, txid, tuple(keys), tuple(kinds), is_checked=True, is_noted=is_noted)

@@ -1080,7 +1080,7 @@ class EventLog:
         complete_end, problem = self._read_tail(segment)
 
         # Durable events are missing, and the Raft log may no longer have them. The log continues after the gap, which
-        # needs the LSN there. Older snapshots lack it.
+        # needs the LSN there. Snapshots written by older releases lack it.
         if self.position < durable.position:
             if self._is_strict or not durable.lsn:
                 raise CorruptData(problem or f"{segment.path} ends before position {durable.position}")
@@ -1099,7 +1099,7 @@ class EventLog:
 
         if problem:
             logger.warning("%s; computing the events after position %d again", problem, self.position)
-        if not complete_end:  # the header itself is damaged or missing
+        if not complete_end:  # The file's header is damaged or missing, and `_load_header` has recovered `header`.
             record = encode_header(header)
             with fatal_io(f"event log: cannot replace {segment.path}"):
                 write_file(self._disk, segment.path, record)

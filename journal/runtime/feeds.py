@@ -156,7 +156,8 @@ class Feeds:
         """Suspend applying and start fetching, through a feed, the events that the peers' Raft logs no longer have.
 
         Args:
-            joins: Whether this node started with an empty data directory.
+            joins: Whether this node began with an empty data directory and has not caught up since, even if it has
+                restarted. The catch-up then fails with StillVoter if the node turns out to be a voter.
         """
         applier = self._applier
         if applier.is_suspended or not self._lifetime.running or applier.is_publishing_large:

@@ -126,20 +126,21 @@ class Repair:
         self._archived_events = archived_events
         self.on_lost: Callable[[], None] = lambda: None
 
-        self._suspects: dict[int, _Suspect] = {}
+        self._suspects: dict[int, _Suspect] = {}  # by the segment's sequence number
         self._lock = asyncio.Lock()  # there is one file for the copy
         self._task: asyncio.Task[None] | None = None
         self._entries_task: asyncio.Task[None] | None = None
         self._entries_due_at = 0.0
-        self._salvaged: SoundEntries | None = None
+        self._salvaged: SoundEntries | None = None  # of a damaged Raft log that was replaced; loaded on demand
         self._blocked_by: DamagedHistory | None = None  # Set while applying waits for a repair.
         self._channels: dict[str, Channel] = {}
-        self._step_began = 0.0
+        self._step_began = 0.0  # event loop time at which `_pace` last resumed
 
         feeds.endpoint.serve(_EVENTS_AFTER, self._on_events_request)
         feeds.endpoint.serve(_ENTRIES_AFTER, self._on_entries_request)
 
-        # The entries of a replaced Raft log are the second copy of recent events, until compaction removes them.
+        # The entries of a replaced Raft log are the second copy of recent events, until compaction removes them. So
+        # those events are checked now, while they can still be repaired from it, although no damage has been seen.
         if self._log.obsolete:
             for segment in self._segments_with_raft_copy():
                 self._files.suspect(segment.header.sequence)

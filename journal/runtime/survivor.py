@@ -69,13 +69,15 @@ def found_cluster(disk: Disk, settings: ReplicaSettings, founders: list[Peer]) -
     """Complete the event log, and begin a new Raft log after it. Without `founders`, it is that of a single node."""
     complete_events(disk, settings)
 
-    # The mark is only read. The new cluster must not reuse the transaction ids of the old one.
+    # The new cluster must not reuse the transaction ids of the old one. `ids.us` remains readable after `close`.
     directory, ids = settings.directory, IdMark(disk, settings.directory)
     ids.close()
 
-    write_mark(disk, directory, CatchUpMarker.BEHIND)  # until it is removed, the two logs need not fit together
+    # A crash may leave the Raft log half replaced. With the catch-up marker, the next attempt does not take that for
+    # damage, and applies no entries.
+    write_mark(disk, directory, CatchUpMarker.BEHIND)
     events = EventLog(disk, f"{directory}/events", segment_bytes=settings.event_segment_bytes)
-    used_us = max(ids.us, events.commit_ts)
+    used_us = max(ids.us, events.commit_ts)  # `ids` covers only this member's ids, and is 0 if it has used none
     begin_cluster(disk, directory, events, events.timelines, settings.cluster, founders, settings.name, used_us, [])
     remove_mark(disk, directory)
 
