@@ -21,8 +21,8 @@ import pytest
 
 from deploy.control.service import broker
 from deploy.control.service.channel import CLUSTER_CODEC, MESSAGE_BYTES_MAX, SERVICE_CODEC, Forked, Status, Stopped
+from deploy.control.service.child import Child
 from deploy.control.service.clusters import ClusterStore
-from deploy.control.service.fork_server import Child
 from deploy.control.service.settings import ServiceSettings
 from deploy.server.admin.api import SOCKET_NAME
 from deploy.server.backup.encryption import EncryptingTarget, make_key, new_key, parse_identities
