@@ -20,7 +20,7 @@ from deploy.control.fleet.join_tokens import Grant, JoinTokens, token_id
 from deploy.control.fleet.links import Links, Unavailable
 from deploy.control.fleet.origins import ORIGINS, Origin
 from deploy.control.fleet.placement import system_placement
-from deploy.control.fleet.state import ADMISSIONS, GENERATION_SHIFT, Admission, Changes, State
+from deploy.control.fleet.state import ADMISSIONS, FILE_NAME, GENERATION_SHIFT, Admission, Changes, State
 from deploy.control.fleet.tasks import EXPECTED
 from deploy.control.fleet.trust import JOIN_HINT, Admissions, Trust
 from deploy.control.service.audit import record_action
@@ -73,7 +73,9 @@ async def join(settings: ServiceSettings, token: str) -> None:
     # A fleet of one ends when its host joins another. Any other host may only return to the fleet that it had.
     was_alone = first_host.is_alone(settings)
     is_returning = settings.fleet_key_file.exists() and not was_alone
-    own = own_host(settings, may_move=was_alone)
+    # An attempt that has failed must not bind a new directory to its address and region.
+    is_new = not (settings.fleet_key_file.exists() or (settings.directory / FILE_NAME).exists())
+    own = own_host(settings, may_move=was_alone or is_new)
     fleet = key_id(settings.read_fleet_key().all[0]) if is_returning else ""
 
     key, tls = HostKey(own.name), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

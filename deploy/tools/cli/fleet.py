@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shlex
 import sys
 import time
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
@@ -99,15 +100,29 @@ def token(data: Path | None, lists: bool, revoke: str | None) -> None:
 @fleet.command()
 @click.argument("text", metavar="TOKEN")
 @_config
-def join(text: str, config_file: Path | None) -> None:
+@click.option("--data", "data_directory", metavar="DIR", help="As for `boreal serve` on this host.")
+@click.option("--fleet-host", metavar="ADDRESS", help="As for `boreal serve` on this host.")
+@click.option("--region", metavar="NAME", help="As for `boreal serve` on this host.")
+def join(text: str, config_file: Path | None, **flags: str | None) -> None:
     """Join a fleet with a TOKEN from `boreal fleet token`, or with - for standard input. The service must be stopped.
+
+    The host's region, address and fleet_port cannot be changed afterward.
 
     This also brings back a host that has been removed, and replaces the key of one that has not.
     """
     from deploy.control.fleet import admission
 
-    _run_stopped(partial(admission.join, token=sys.stdin.read() if text == "-" else text), _settings(config_file))
-    click.echo("joined the fleet; start this host with `boreal serve`")
+    settings = _settings(config_file, flags)
+    _run_stopped(partial(admission.join, token=sys.stdin.read() if text == "-" else text), settings)
+
+    # Without the same options, `boreal serve` would refuse the directory, or start a new fleet in another one.
+    command, context = ["boreal", "serve"], click.get_current_context()
+    for option in context.command.params:
+        if isinstance(option, click.Option) and (value := context.params.get(option.name or "")) is not None:
+            command += [option.opts[0], str(value)]
+    variables = sorted(name for name in os.environ if name.startswith("BOREAL_"))
+    reminder = f", and the same {', '.join(variables)}" if variables else ""
+    click.echo(f"joined the fleet in {settings.region}; start this host with `{shlex.join(command)}`{reminder}")
 
 
 @fleet.command()
@@ -321,12 +336,13 @@ def _warn_of(behind: list[str]) -> None:
         click.echo(f"warning: these hosts do not have the change yet: {', '.join(behind)}", err=True)
 
 
-def _settings(config_file: Path | None) -> ServiceSettings:
+def _settings(config_file: Path | None, flags: Mapping[str, str | None] | None = None) -> ServiceSettings:
     from deploy.control.service.settings import ServiceSettings
 
-    settings = load_settings(ServiceSettings, config_file, os.environ, {})
+    settings = load_settings(ServiceSettings, config_file, os.environ, flags or {})
     if not settings.fleet_host:
-        raise CommandError("fleet_host is not set", "Name a file with --config that sets it to this host's address.")
+        source = "with --fleet-host" if flags else "in BOREAL_FLEET_HOST"
+        raise CommandError("fleet_host is not set", f"Give this host's address {source}, or in a file with --config.")
     return settings
 
 

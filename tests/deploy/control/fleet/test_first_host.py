@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import shlex
 import shutil
 import time
 from collections.abc import Iterator
@@ -21,7 +22,7 @@ import pytest
 
 from deploy.control.fleet.commands import STATUS, ask
 from deploy.control.fleet.first_host import ensure_fleet
-from deploy.control.fleet.identity import found
+from deploy.control.fleet.identity import found, read_host
 from deploy.control.fleet.links import Presence
 from deploy.control.fleet.placement import Capacity, new_placement, with_node
 from deploy.control.fleet.repair import Repair
@@ -157,6 +158,19 @@ def test_one_host_runs_no_node_while_idle_and_admits_no_host_without_an_address(
         assert len(psutil.Process(service.pid).children(recursive=True)) == 1  # the fork server
         assert json.loads(boreal("status", "--json", "--data", service.directory))["ready"]
         assert "--fleet-host" in boreal("fleet", "token", "--data", service.directory, status=1)
+
+
+def test_a_host_joins_with_flags_after_failing_at_another_address(tmp_path: Path, ports: dict[str, int]) -> None:
+    second = tmp_path / "second"
+    with Service(tmp_path, "--fleet-host", "127.0.0.1", **ports) as first:
+        token = boreal("fleet", "token", "--data", first.directory).strip()
+        expired = token[:-32] + "0" * 32
+        assert "expired" in boreal("fleet", "join", expired, "--data", second, "--fleet-host", "127.0.0.9", status=1)
+
+        options = "--data", str(second), "--fleet-host", "127.0.0.2", "--region", OHIO
+        assert f"`boreal serve {shlex.join(options)}`" in boreal("fleet", "join", token, *options)
+    assert (read_host(second).address, read_host(second).region) == ("127.0.0.2", OHIO)
+    assert "belongs to the host 127.0.0.2" in boreal("fleet", "join", token, *options[:4], status=1)
 
 
 def test_a_command_in_a_copy_does_not_reach_the_original(tmp_path: Path) -> None:

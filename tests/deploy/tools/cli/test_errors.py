@@ -93,6 +93,7 @@ data backup key text | already exists | another path
 data restore junk --data new | is damaged | another copy
 data restore junk --at soon | neither a position nor a time | `boreal data restore --help`
 status --inventory wrong.toml | there is no setting pg_port | Correct the setting
+fleet join token | fleet_host is not set | --fleet-host
 fleet check binary | not valid UTF-8 | convert it
 """
 
