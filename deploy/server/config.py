@@ -597,6 +597,13 @@ SingleNodeConfig = msgspec.defstruct(
 )
 """The settings that a user can give a node."""
 MOVE_GUIDE = "docs/guides/install.md#moving-a-hand-made-cluster-into-a-fleet"
+_REMOVED_SETTINGS = {
+    "workers": "it is now processes",
+    "copies_max": "it is now forked_workers_max",
+    "copy_bytes_max": "it is now forked_worker_bytes_max",
+    **dict.fromkeys(("fast_commit", "commit_lead_ms", "read_path", "clock_error_us", "closed_ms"), "delete it"),
+}
+"""Advice for the node settings that 0.2.0 accepted. The most similar name would be that of an unrelated setting."""
 
 
 def load(
@@ -655,6 +662,8 @@ def _check(model: type[Settings], values: dict[str, Any], source: str, *, strict
                 refusal = ConfigError(f"{source}: {key} is for clusters of several nodes, which only a fleet runs")
                 refusal.next_step = f"Remove it for a single node. To move a cluster into a fleet, see {MOVE_GUIDE}."
                 raise refusal
+            if key in _REMOVED_SETTINGS and model is SingleNodeConfig:
+                raise ConfigError(f"{source}: the setting {key} has been removed; {_REMOVED_SETTINGS[key]}")
             close = difflib.get_close_matches(key, model.__struct_fields__, n=1)
             suggestion = f" (did you mean {close[0]}?)" if close else ""
             raise ConfigError(f"{source}: there is no setting {key}{suggestion}")

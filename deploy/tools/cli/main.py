@@ -78,6 +78,17 @@ SECTIONS = {
 }
 """The commands under each heading of the help."""
 
+_MOVE = f"Only a fleet runs clusters now (`boreal serve --regions` starts one). See {configuration.MOVE_GUIDE}."
+_REMOVED_COMMANDS = {
+    "drain": "Use `boreal stop`, or `boreal fleet drain` to move the nodes off a fleet's host.",
+    "hosts": "Use `boreal fleet`, or `boreal status --inventory`.",
+    "cluster stop": "Use `boreal stop`.",
+    "cluster status": "Use `boreal status`.",
+    **{f"cluster {fault}": f"Use `boreal sandbox {fault}`." for fault in sandbox.commands},
+    **dict.fromkeys(("sandbox start", "sandbox join", "node member", "node storage"), _MOVE),
+}
+"""Advice for the commands of 0.2.0 whose replacement is not a subcommand of the same name."""
+
 
 class _Commands(click.Group):
     """The top-level commands, which the help lists by task."""
@@ -88,6 +99,15 @@ class _Commands(click.Group):
         for heading, names in SECTIONS.items():
             with formatter.section(heading):
                 formatter.write_dl([(name.ljust(width), self.commands[name].get_short_help_str(120)) for name in names])
+
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        """Find the command as click does. Raise UsageError with the replacement of one that has been removed."""
+        for name in (args[0], " ".join(args[:2])):
+            if name in _REMOVED_COMMANDS and not ctx.resilient_parsing:
+                ctx.fail(f"`boreal {name}` has been removed. {_REMOVED_COMMANDS[name]}")
+        return super().resolve_command(ctx, args)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """Return the command, or None. Raise UsageError for the name of a subcommand, which click would not suggest."""

@@ -71,6 +71,12 @@ data history show db:5433 | not a postgresql:// URL | ROLE@HOST
 data history --cluster shop | no service is running in boreal-service | `boreal serve`
 sql --cluster shop -p 1 | cluster shop excludes | --port
 backup list target | No such command | `boreal data backup`
+drain | has been removed | `boreal stop`
+hosts deploy fleet.toml | has been removed | `boreal fleet`
+cluster kill east | has been removed | `boreal sandbox kill`
+sandbox start | has been removed | #moving-a-hand-made-cluster
+node member list | has been removed | #moving-a-hand-made-cluster
+start --config old.toml | copies_max has been removed | forked_workers_max
 status shop --url http://host | in only one way | CLUSTER
 data verify --data missing | holds no journal | --data
 stop --data missing | no node is running | --data
@@ -124,6 +130,7 @@ def broken_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[No
     Path("binary").write_bytes(b"\xff\x00")
     Path("text").write_text("some words")
     Path("wrong.toml").write_text('pg_port = "high"')
+    Path("old.toml").write_text("copies_max = 2")
     Path("junk").mkdir()
     for name in ("control.json", "cluster.json", "ca.pem", "boreal-backup.json"):
         Path("junk", name).write_text("junk")
