@@ -122,7 +122,7 @@ class JoinTokens:
         issuers = {each.issuer for each in tokens if each.id == wanted}
         if not issuers:
             unknown = f"; restart these hosts to end theirs, which are unknown: {', '.join(silent)}" if silent else ""
-            raise Unavailable(f"no valid token has the ID {wanted}{unknown}")
+            raise Unavailable(f"no valid token has the ID {wanted} (see `boreal fleet token --list`){unknown}")
 
         for host in issuers:
             if not await self._links.call(host, _REVOKE_OWN, wanted):

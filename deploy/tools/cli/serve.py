@@ -26,7 +26,9 @@ from journal.system import require_linux
 @click.option("--region", metavar="NAME", help="Region in ARNs and endpoints [default: us-east-1].")
 @click.option("--domain", metavar="NAME", help="Endpoints are ID.dsql.REGION.DOMAIN [default: on.aws].")
 @click.option(
-    "--profile", type=click.Choice(["postgres", "dsql", "dsql-strict"]), help="Profile of all clusters [default: dsql]."
+    "--profile",
+    type=click.Choice(["postgres", "dsql", "dsql-strict"]),
+    help="Profile of the clusters that DSQL's API or a restore creates [default: dsql].",
 )
 @seconds_option("--idle-seconds", type=float, help="Idle time until a cluster sleeps [default: 300].")
 @file_option("--config", "config_file", help="TOML configuration file.")
@@ -39,7 +41,7 @@ def serve(**given: Any) -> None:
     A cluster runs only while it is in use. One host is a fleet of one, whose clusters are single nodes. They get three
     members when enough hosts have joined (see `boreal fleet token`).
 
-    The directory remembers these options for the next start.
+    The directory remembers these options for the next start, but none with --config, unless that comes with --regions.
 
     SIGTERM or Ctrl-C stops the service after open transactions have finished. SIGHUP renews the certificates.
 
