@@ -345,7 +345,7 @@ class _Renaming:
             if node.names and (node.position not in followed or (len(node.names) == 1 and has_several_rows))
         }
         labels = {target.alias or label(target.expression, {}) for target in self.of(ast.Target)}
-        joins = [(join.alias, _leaves(join)) for join in self.of(ast.JoinItem) if join.alias is not None]
+        joins = [(join.alias, join_leaves(join)) for join in self.of(ast.JoinItem) if join.alias is not None]
         # The items that are read as a whole. "" stands for all.
         whole = {"".join(node.names[-1:]) for node in self.of(ast.ColumnReference) if node.star}
         whole.update([node.names[0] for node in self.whole_rows])
@@ -388,7 +388,7 @@ class _Renaming:
         for statement in self.of(ast.Statement):
             items = [
                 getattr(statement, "target", None),
-                *[leaf for each in from_items(statement) for leaf in _leaves(each, into_aliases=False)],
+                *[leaf for each in from_items(statement) for leaf in join_leaves(each, into_aliases=False)],
             ]
             if any(each is item for each in items) and list(map(range_name, items)).count(name) > 1:
                 # Another table in the item's statement has the same name, so the item needs an unused one.
@@ -501,7 +501,8 @@ def _item_position(item: Any) -> int:
     return 0 if isinstance(item, ast.JoinItem) else position
 
 
-def _leaves(item: ast.FromItem, *, into_aliases: bool = True) -> list[ast.FromItem]:
+def join_leaves(item: ast.FromItem, *, into_aliases: bool = True) -> list[ast.FromItem]:
+    """Return the items that a FROM item joins, or the item itself. `into_aliases` also opens a join with an alias."""
     if isinstance(item, ast.JoinItem) and (into_aliases or item.alias is None):
-        return [leaf for side in (item.left, item.right) for leaf in _leaves(side, into_aliases=into_aliases)]
+        return [leaf for side in (item.left, item.right) for leaf in join_leaves(side, into_aliases=into_aliases)]
     return [item]

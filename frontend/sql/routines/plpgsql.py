@@ -108,7 +108,7 @@ def compile_body(
     conflict = body.conflict or context.get_setting("plpgsql.variable_conflict") or "error"
     layout = sites.Layout(columns, validity, conflict, site.relation, site.transition_tables)
     if "xmin" in routine.body.lower():
-        layout = layout._replace(versions=find_version_variables(body, columns))
+        layout = layout._replace(versions=find_version_variables(context, body, columns))
     if relation is not None:
         types = types._replace(result=oids.RECORD, fields=types.binding.types.fields(columns[0].type))
     replaced: set[tree.Variable] = set()

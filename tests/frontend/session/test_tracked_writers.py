@@ -236,6 +236,9 @@ def test_xmin_is_no_transaction_id(pair: Pair) -> None:
 VERSIONS = """
     INSERT INTO o VALUES (1, 7); INSERT INTO cp VALUES (1, pg_current_xact_id());
     CREATE VIEW versions AS SELECT xmin AS version, id, n FROM o;
+    CREATE VIEW plain AS SELECT xmin FROM o;
+    CREATE VIEW extent AS SELECT min(n) AS xmin, max(n) + 1 AS xmax FROM o;
+    CREATE FUNCTION bounds(int, OUT xmin int, OUT xmax int) LANGUAGE sql AS 'SELECT $1, $1 + 1';
     CREATE FUNCTION version_of(bigint) RETURNS bigint RETURN (SELECT xmin::text::bigint FROM o WHERE id = $1)"""
 HORIZON = "txid_snapshot_xmin(txid_current_snapshot()) % 4294967296"
 
@@ -260,6 +263,13 @@ def test_xmin_is_no_transaction_id_in_a_variable(pair: Pair) -> None:
         "OPEN c; FETCH c INTO v, t; PERFORM FROM cp WHERE x::xid = t",
         "SELECT x INTO me FROM cp; PERFORM FROM o WHERE xmin = me::xid",
         "SELECT * INTO r FROM cp; PERFORM FROM o WHERE xmin = r.x::xid",
+        "SELECT o.xmin INTO t FROM o JOIN (VALUES (1)) b (xmin) ON true; ASSERT age(t) > 0",
+        "SELECT xmin INTO t FROM o, generate_series(1, 1); ASSERT age(t) > 0",
+        "SELECT xmin INTO t FROM (SELECT * FROM (SELECT xmin FROM o) a) b; ASSERT age(t) > 0",
+        "WITH o AS (SELECT xmin FROM o) SELECT xmin INTO t FROM o; ASSERT age(t) > 0",
+        "SELECT xmin INTO t FROM plain; ASSERT age(t) > 0",
+        "SELECT (SELECT xmin) INTO t FROM o; ASSERT age(t) > 0",
+        "DELETE FROM o RETURNING xmin INTO t; ASSERT age(t) > 0",
     ):
         with pytest.raises(errors.FeatureNotSupported, match="xmin"):
             pair.reader.execute(block(refused))
@@ -276,6 +286,16 @@ def test_an_xmin_that_is_unused_or_only_identifies_a_version_is_allowed(pair: Pa
         block("FOR r IN c LOOP ASSERT r.n < 8; UPDATE o SET n = n + 1 WHERE xmin = r.xmin; ASSERT FOUND; END LOOP"),
         block("SELECT xmin::text::bigint INTO v FROM o; INSERT INTO cp VALUES (txid_current() * 0, NULL)"),
         block(f"SELECT xmin INTO me FROM (SELECT {XMIN} AS xmin) s; ASSERT me <= pg_current_xact_id()"),
+        # Only a table's system column is a version. Bounding boxes have columns of the same name.
+        block("SELECT xmin, xmax INTO v, w FROM extent; ASSERT v < w"),
+        block("SELECT xmin, xmax INTO r FROM extent; ASSERT r.xmin < r.xmax"),
+        block("SELECT xmin, xmax INTO v, w FROM bounds(1); ASSERT v < w"),
+        block("SELECT b.xmin INTO v FROM o, bounds(n) b; ASSERT v > 0"),
+        block("SELECT xmin INTO v FROM (SELECT * FROM o, bounds(n)) s; ASSERT v > 0"),
+        block("SELECT xmin INTO v FROM (SELECT (bounds(n)).* FROM o) s; ASSERT v > 0"),
+        block("SELECT xmin INTO v FROM (VALUES (1)) b (xmin); ASSERT v > 0"),
+        block("SELECT (SELECT xmin FROM extent) INTO v FROM o; ASSERT v > 0"),
+        block("WITH o (xmin) AS (SELECT 1) SELECT xmin INTO v FROM o; ASSERT v > 0"),
         b"SELECT n, (SELECT count(*) FROM cp) FROM o",
     ]
 
