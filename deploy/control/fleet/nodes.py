@@ -392,9 +392,9 @@ class LocalNodes:
         if old is None and after is None:
             self.on_new_directory()
 
-        if gets_peers or _has_skipped_members(before, after):
+        if _has_skipped_members(before, after):
             await self._supervisor.restart(new.identifier)  # it runs as a single node
-        elif before is not None and after is not None and before.roles != after.roles:
+        elif gets_peers or (before is not None and after is not None and before.roles != after.roles):
             self._tasks.spawn(self._supervisor.restart(new.identifier))  # no revocation waits for its sessions
         self._lifecycle.follow(old, new)
 

@@ -154,6 +154,42 @@ def test_no_node_runs_with_a_policy_that_could_not_be_replaced(tmp_path: Path, c
         asyncio.run(run(state))
 
 
+def test_no_change_waits_for_the_sessions_of_a_single_node_that_gets_peers(tmp_path: Path) -> None:
+    settings, name = ServiceSettings(data_directory=str(tmp_path)), "a" * 26
+    settings.fleet_key_file.write_text("00" * 32)
+    founder = Node(1, "host", Slot(EAST, "full", name), is_founder=True)
+    links, tasks, drained = Mock(present={}), Tasks(), list[str]()
+    links.name = "host"
+
+    async def run(state: State) -> None:
+        has_applied = asyncio.Event()
+
+        async def restart(identifier: str) -> None:
+            assert asyncio.current_task() is not applying, "an open transaction would delay all later changes"
+            await has_applied.wait()
+            drained.append(identifier)
+
+        state.hosts["host"] = Host(name="host", region=EAST, zone="a", address="127.0.0.1", port=7400)
+        state.clusters[name] = Cluster(identifier=name, account="0" * 12, placement=name)
+        state.placements[name] = Placement(name, (founder.slot,), (founder,), last_number=1)
+        store, supervisor = ClusterStore(settings), Mock(demanded=(), restart=restart)
+        trust, applying = Mock(key=HostKey("host"), certificates={}), asyncio.current_task()
+        nodes = LocalNodes(
+            settings, Mock(state=state), links, Mock(spawn=tasks.spawn), store, supervisor, Mock(), trust
+        )
+        await nodes._apply()
+
+        state.placements[name] = replace(state.placements[name], slots=(founder.slot,) * 3)
+        nodes._stale.add(name)
+        await nodes._apply()
+        has_applied.set()
+        await asyncio.sleep(0)
+        assert drained == [name]
+
+    with contextlib.closing(State(tmp_path, settings.read_fleet_key())) as state:
+        asyncio.run(run(state))
+
+
 @pytest.mark.parametrize("is_temporary", [False, True])
 def test_other_services_refuse_a_key_whose_revocation_arrives_during_the_call(is_temporary: bool) -> None:
     key, control = AccessKey("KEY", "secret", "arn:aws:iam::1:role/a", ("*",), 0), Mock(**{"state.keys": {}})
