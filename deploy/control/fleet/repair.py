@@ -249,7 +249,10 @@ class Repair:
         try:
             self._tried_at[key] = time.monotonic()
             self._wake_counts[key] += 1
-            if record.status == "ACTIVE":
+            # A clone that is a single node is complete without running, and there may be no room to wake it.
+            cluster = self._state.clusters.get(key)
+            is_single_clone = record.membership is None and cluster is not None and cluster.status == "CREATING"
+            if record.status == "ACTIVE" and not is_single_clone:
                 async with self._supervisor.awake(record.identifier):
                     while await self._step(key):
                         pass

@@ -165,6 +165,15 @@ def test_a_command_in_a_copy_does_not_reach_the_original(tmp_path: Path) -> None
         assert "not running" in boreal("fleet", "rotate", "--data", tmp_path / "copy", status=1)
 
 
+def test_a_branch_needs_no_room_among_the_awake_clusters(tmp_path: Path) -> None:
+    with Service(tmp_path, awake_max=1) as service:
+        shop = create_shop(service)
+        with psycopg.connect(shop.url) as connection:
+            connection.execute("TABLE t")  # The open transaction keeps the source from making room.
+            trial = cluster_command(service.directory, "branch", "shop", "trial")
+        assert query(trial, "SELECT id FROM t ORDER BY id") == [(2,), (30,)]
+
+
 @pytest.mark.parametrize("has_run_alone", [False, True])
 def test_a_host_with_seeds_runs_no_fleet_of_its_own(tmp_path: Path, has_run_alone: bool) -> None:
     if has_run_alone:
