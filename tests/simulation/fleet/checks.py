@@ -18,6 +18,7 @@ from collections.abc import Callable, Sequence
 from deploy.control.fleet.commands import FleetStatus
 from deploy.server.keys.kms import KeyInaccessible
 from deploy.server.node.client import NoMember
+from frontend.access import audit
 from frontend.services.node_leases import LeaseLost
 from journal.errors import BorealError, MemberRemoved
 from tests.simulation.assertions import failed_assertion
@@ -81,6 +82,8 @@ class LogChecker(logging.Handler):
     """Copies the log of all processes into the trace, and judges their failures."""
 
     def emit(self, record: logging.LogRecord) -> None:
+        if record.name == audit.logger.name:
+            return
         trace(text := record.getMessage())
         errors = [each for each in record.args or () if isinstance(each, BaseException)]
         logged = record.exc_info[1] if record.exc_info else None

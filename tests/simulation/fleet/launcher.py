@@ -184,7 +184,6 @@ def _run(order: Order, directory: Path) -> Result:
     for number, generator in enumerate((kernel.chance, standard_library.entropy, random)):
         generator.seed(f"{order.seed}/{number}")
     logging.root.handlers, logging.root.level = [checks.LogChecker()], logging.INFO
-    logging.getLogger("boreal.audit").disabled = True
     kernel.on_crash = checks.on_crash
     if order.mutant:
         mutants.install(order.mutant)

@@ -7,10 +7,14 @@ fscrypt. Import this module after `standard_library.install`, and call `install`
 from __future__ import annotations
 
 import asyncio
+import datetime
 import os
+import ssl
+import time
 from collections.abc import Generator, Sequence
 from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 from journal import system
@@ -29,6 +33,7 @@ SERVICE_SECONDS_MAX = 10.0
 scratch: list[Path] = []
 """The directory of the run."""
 _aliases = count()
+_NO_CHECK_TIME = ssl.VerifyFlags(0x200000)
 
 
 class Synchronizer:
@@ -154,9 +159,27 @@ def _install_encryption() -> None:
     kernel.process_variables.append((watch, "_watches", list))
 
 
+def _install_certificates() -> None:
+    """Take the keys of hosts from the seed, and the dates of certificates from the virtual clock."""
+    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
+    from deploy.server import certificates
+
+    def wrap_bio(context: ssl.SSLContext, *arguments: Any, **options: Any) -> ssl.SSLObject:
+        context.verify_flags |= _NO_CHECK_TIME  # OpenSSL has only the real clock.
+        return wrap(context, *arguments, **options)
+
+    wrap = ssl.SSLContext.wrap_bio
+    type.__setattr__(ssl.SSLContext, "wrap_bio", wrap_bio)
+    type.__setattr__(Ed25519PrivateKey, "generate", lambda: Ed25519PrivateKey.from_private_bytes(os.urandom(32)))
+    clock = SimpleNamespace(now=lambda zone: datetime.datetime.fromtimestamp(time.time(), zone))
+    vars(certificates)["datetime"] = SimpleNamespace(**vars(datetime) | {"datetime": clock})
+
+
 def install() -> None:
     """Replace all these parts."""
     _install_system()
     _install_encryption()
     _install_rocksdb()
     _install_bucket()
+    _install_certificates()

@@ -12,6 +12,7 @@ import fcntl
 import os
 import queue
 import random
+import resource
 import select
 import selectors
 import shutil
@@ -242,6 +243,7 @@ def install() -> None:
         },
         random: {"_urandom": entropy.randbytes},
         random.Random: {"seed": _seed},
+        resource: {"getrusage": lambda _: resource.struct_rusage((_cpu_seconds(), 0.0, *[0] * 14))},
         fcntl: {"flock": _flock},
         shutil: {"_USE_CP_SENDFILE": False},
         threading: {"Lock": Lock, "_allocate_lock": Lock, "_time": _monotonic, "current_thread": _current_thread},
