@@ -28,6 +28,7 @@ LINUX_ONLY = (
     "deploy/hosts/",
     "deploy/server/keys/",
     "deploy/server/node/secondary_",
+    "deploy/control/machine.py",
     "deploy/control/service/",
     "deploy/server/debug/collectors.py",
     "deploy/server/debug/stacks.py",

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import random
 from collections.abc import Awaitable, Sequence
 
+from deploy.control import machine
 from deploy.control.fleet.links import Links, Unavailable
 from deploy.control.fleet.tasks import Tasks
 from deploy.control.service.audit_store import PAGE_BYTES, AuditStore, StoredEntry
@@ -47,7 +47,7 @@ class AuditReplicator:
 
     def _others(self) -> list[str]:
         hosts = [host for host in self._links.present if host != self._links.name]
-        return random.sample(hosts, len(hosts))
+        return sorted(hosts, key=lambda _: machine.random_fraction())
 
     async def _wait(self, calls: Sequence[Awaitable[bool]], seconds_max: float, until: str) -> None:
         if running := [self._tasks.spawn(_attempt(call)) for call in calls]:

@@ -9,16 +9,15 @@ import asyncio
 import contextlib
 from pathlib import Path
 
+from deploy.control import machine
 from deploy.control.fleet.links import Links, Unavailable
 from deploy.control.fleet.state import State
 from deploy.control.fleet.tasks import Tasks
 from deploy.control.service.clusters import SYSTEM
 from deploy.server.monitoring.diagnostics import offset_text, time_problems
-from journal import system
 from journal.channel import Kind
 from journal.environment import WallClock
 from journal.reads.clock_skew import FRESH_SECONDS
-from journal.runtime.host import SystemDisk
 from journal.trusted_time import Reading, TrustedClock, timed_reading
 
 JUDGE_SECONDS = 1.0
@@ -33,7 +32,8 @@ class FleetClock(TrustedClock):
 
     def __init__(self, directory: Path, host: WallClock, state: State, links: Links, tasks: Tasks) -> None:
         super().__init__(host)
-        self.resume(SystemDisk(), str(directory), system.boot_id())
+        environment = machine.environment()
+        self.resume(environment.disk, str(directory), environment.boot_id)
         self._state = state
         self._links = links
         self._tasks = tasks

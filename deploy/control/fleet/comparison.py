@@ -9,11 +9,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import time
 from pathlib import Path
 
 import msgspec
 
+from deploy.control import machine
 from deploy.control.fleet.links import Links
 from deploy.control.fleet.state import Node, Placement, State
 from deploy.control.fleet.tasks import Tasks
@@ -149,7 +149,7 @@ class Comparison:
         return tuple([(name, note.applied) for name, note in notes.items()])
 
     async def _wake(self) -> None:
-        now = time.monotonic()
+        now = machine.monotonic()
         self._behind = {name: peers for name, peers in self._behind.items() if self._can_run(name)}
         self._tried_at = {name: self._tried_at.get(name, -PAUSE_SECONDS) for name in self._behind}
         due = [name for name, at in self._tried_at.items() if now - at >= PAUSE_SECONDS and name not in self._waking]
@@ -164,7 +164,7 @@ class Comparison:
                     self._behind.pop(identifier, None)
                     logger.info("cluster %s: the member on this host has caught up", identifier)
         finally:
-            self._tried_at[identifier] = time.monotonic()
+            self._tried_at[identifier] = machine.monotonic()
             self._waking.remove(identifier)
             self._wake_soon()
 

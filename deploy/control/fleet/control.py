@@ -15,15 +15,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import random
 import sqlite3
-import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar
 from pathlib import Path
 from typing import TypeVar
 
+from deploy.control import machine
 from deploy.control.fleet.links import Links, Unavailable
 from deploy.control.fleet.state import DIGEST_KEY, PAGE_ROWS, Changes, Digest, Row, State
 from deploy.control.fleet.tasks import Tasks
@@ -97,7 +95,7 @@ class Control:
         self._links = links
         self._tasks = tasks
         self._system_data = system_data
-        self._sql_threads = ThreadPoolExecutor(4)
+        self._sql_threads = machine.thread_pool(4)
         self._applying, self._writing = asyncio.Lock(), asyncio.Lock()
         self._server = links.name
         links.serve(_COMMIT, self._serve_commit)
@@ -147,16 +145,16 @@ class Control:
         Raises:
             Unavailable: The system cluster has no quorum or is too busy. The change may have been committed.
         """
-        deadline, is_retry = time.monotonic() + TRANSACTION_SECONDS_MAX, False
+        deadline, is_retry = machine.monotonic() + TRANSACTION_SECONDS_MAX, False
         async with self._turn():
-            while time.monotonic() < deadline:
+            while machine.monotonic() < deadline:
                 if not is_retry:  # a conflict brings the copy up to date, and much sooner
                     await self.refresh()
                 _base.set(self.state.version)
                 with contextlib.suppress(Conflict):
                     return await work()
                 is_retry = True
-                await asyncio.sleep(random.uniform(0, _PAUSE_SECONDS))
+                await asyncio.sleep(machine.random_fraction() * _PAUSE_SECONDS)
         raise Unavailable("too many changes are waiting for the fleet's system cluster")
 
     @contextlib.asynccontextmanager
@@ -314,8 +312,8 @@ class Control:
 
     async def _serve_commit(self, request: tuple[int, list[Row]]) -> tuple[bool, int]:
         def run(seed: list[Row], base: int, rows: list[Row], first_version: int) -> Awaitable[tuple[bool, list[Row]]]:
-            work = self._sql_threads.submit(_run_sql, self._system_data, seed, base, rows, first_version)
-            return asyncio.wait_for(asyncio.wrap_future(work), SQL_SECONDS_MAX)
+            work = machine.in_thread(self._sql_threads, _run_sql, self._system_data, seed, base, rows, first_version)
+            return asyncio.wait_for(work, SQL_SECONDS_MAX)
 
         state, known, digest = self.state, self.state.version, self.state.digest.value
         if request[1] and request[0] < known:

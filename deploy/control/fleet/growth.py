@@ -9,12 +9,12 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-import time
 from collections import Counter
 from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from deploy.control import machine
 from deploy.control.fleet import conversion
 from deploy.control.fleet.control import Control
 from deploy.control.fleet.links import Links
@@ -85,7 +85,7 @@ class Growth:
 
     async def _check(self) -> None:
         running = filter(None, map(self._store.get, self._loads.by_host[self._links.name]))
-        now, converting = time.monotonic(), [each for each in self._grown if each.layout == "converting"]
+        now, converting = machine.monotonic(), [each for each in self._grown if each.layout == "converting"]
         self._active_at = {
             node: now if self._loads.of(node).active_count else self._active_at.get(node, now)
             for each in converting
@@ -172,7 +172,7 @@ class Growth:
     def _conditions(self) -> Conditions:
         links, extras = self._links, [node for each in self._grown for node in each.extras]
         return Conditions(
-            time.monotonic(),
+            machine.monotonic(),
             Capacity.of(self._state, links, self._repair.lost),
             {name: sum(load.busy for load in loads.values()) for name, loads in self._loads.by_host.items()},
             Counter(node.host for node in extras if (node.slot.role, node.state) == ("storage", "joining")),

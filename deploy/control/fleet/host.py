@@ -5,14 +5,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import shutil
-import socket
-import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from msgspec.structs import replace
 
+from deploy.control import machine
 from deploy.control.fleet import first_host, ranged_clones, restoration
 from deploy.control.fleet.admission import HostAdmission, JoinError
 from deploy.control.fleet.audit_replication import AuditReplicator
@@ -63,8 +61,6 @@ from deploy.server.sandbox.faults import Faults, FaultyNetwork, SkewedClock
 from journal.channel import Kind
 from journal.environment import Network, WallClock
 from journal.errors import HistoryDiffers
-from journal.runtime.host import SystemClock, SystemNetwork
-from journal.system.linux import usable_cores
 
 logger = logging.getLogger(__name__)
 
@@ -100,13 +96,13 @@ class FleetHost:
         supervisor: Supervisor,
         lifecycle: Lifecycle,
         maintenance: Maintenance,
-        sockets: Sequence[socket.socket],
+        sockets: Sequence[machine.Socket],
         host_count: int = 0,
     ) -> None:
         self.on_certificates: Callable[[], None] = lambda: None
         self._certified: object = None
         self._host_count = host_count
-        self._started_at = time.monotonic()
+        self._started_at = machine.monotonic()
         self._settings = settings
         self._store = store
         self._supervisor = supervisor
@@ -122,7 +118,7 @@ class FleetHost:
         trust, tasks = Trust(settings.directory, state), Tasks()
         self._tasks = tasks
         presence = Presence(
-            own.name, (own.address, own.port), shared_settings(settings), state.version, cores=usable_cores()
+            own.name, (own.address, own.port), shared_settings(settings), state.version, cores=machine.cores()
         )
         network, host_clock = _surroundings(settings, tasks)
         links = self._links = Links(presence, trust.contexts, tasks, network, trust.refusal)
@@ -268,7 +264,7 @@ class FleetHost:
 
         self._links.announce(is_outdated=self._control.is_outdated or self._nodes.has_outdated_keys)
         self._announce_failures()
-        total, _, free = shutil.disk_usage(self._settings.directory)
+        total, free = machine.disk_usage(self._settings.directory)
         free -= free % 2 ** max(free.bit_length() - 4, 0)
         self._links.announce(free_bytes=free, total_bytes=total, reserve_bytes=default_reserve_bytes(total))
         if self._links.is_removed:
@@ -359,7 +355,7 @@ class FleetHost:
             return False
         self._announce_failures()  # a member that was behind may have failed just now
         for identifier, since in self._nodes.held.items():
-            if since > max(self._started_at + WAKING_SECONDS, time.monotonic() - WAKING_SECONDS):
+            if since > max(self._started_at + WAKING_SECONDS, machine.monotonic() - WAKING_SECONDS):
                 continue  # on a busy host, some cluster is always waking
             if identifier in self._supervisor.locked or identifier in self._supervisor.crashing:
                 continue
@@ -464,8 +460,9 @@ class FleetHost:
 
 def _surroundings(settings: ServiceSettings, tasks: Tasks) -> tuple[Network, WallClock]:
     """Return the host's network and clock, with any injected faults."""
+    environment = machine.environment()
     if not settings.faults_file:
-        return SystemNetwork(), SystemClock()
+        return environment.network, environment.clock
     faults = Faults(Path(settings.faults_file), ())
     tasks.spawn(faults.run())
-    return FaultyNetwork(SystemNetwork(), faults), SkewedClock(faults)
+    return FaultyNetwork(environment.network, faults), SkewedClock(faults)

@@ -5,14 +5,13 @@ from __future__ import annotations
 import contextlib
 import functools
 import hashlib
-import secrets
 import sys
-import time
 from pathlib import Path
 
 import msgspec
 
 from deploy import VERSION
+from deploy.control import machine
 from deploy.control.fleet import host_keys
 from deploy.control.fleet.host_keys import HostKey
 from deploy.control.fleet.placement import system_placement
@@ -48,7 +47,7 @@ def own_host(settings: ServiceSettings, *, may_move: bool) -> Host:
     file = settings.directory / HOST_FILE_NAME
     earlier = read_host(settings.directory) if file.exists() else None
     host = Host(
-        name=earlier.name if earlier is not None else f"h-{secrets.token_hex(5)}",
+        name=earlier.name if earlier is not None else f"h-{machine.secret_hex(5)}",
         region=settings.region,
         zone=settings.availability_zone or f"{settings.fleet_address}:{settings.fleet_port}",
         address=settings.fleet_address,
@@ -123,7 +122,7 @@ async def found(settings: ServiceSettings, *, is_alone: bool = False) -> None:
             raise ConfigError("this host already belongs to a fleet: bring it back with `boreal fleet join`")
         # The URLs of a service of 0.2.0 stay valid, because the secret of their passwords becomes the fleet's key.
         earlier = directory / _PASSWORDS_KEY_NAME
-        secret = earlier.read_bytes() if earlier.exists() else secrets.token_bytes(KEY_BYTES)
+        secret = earlier.read_bytes() if earlier.exists() else machine.secret_bytes(KEY_BYTES)
         replace_file(pending, secret.hex().encode() + b"\n")
     fleet_key = FleetKeys.parse(pending.read_text()) if is_new else settings.read_fleet_key()
     if not (keys := AccessKeys(settings.access_keys_file)).all():
@@ -138,7 +137,7 @@ async def found(settings: ServiceSettings, *, is_alone: bool = False) -> None:
         changes |= {("key", key.id): key for key in keys.all() if key.id not in state.keys}
 
         # All rows get a version of a later generation, so that the other hosts take this state in place of theirs.
-        version = max(int(time.time()), (state.version >> GENERATION_SHIFT) + 1) << GENERATION_SHIFT
+        version = max(int(machine.wall_seconds()), (state.version >> GENERATION_SHIFT) + 1) << GENERATION_SHIFT
         # A fleet of one keeps its generation. It may be an old disk image, whose state must not replace the fleet's.
         if (is_alone or state.is_alone) and not is_new:
             version = max(state.version, Admissions.read(directory).version) + 1

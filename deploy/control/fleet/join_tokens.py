@@ -9,10 +9,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import secrets
-import time
 from typing import NamedTuple
 
+from deploy.control import machine
 from deploy.control.fleet.commands import LIST_TOKENS, REVOKE_TOKEN, TOKEN, JoinToken
 from deploy.control.fleet.host_keys import fingerprint, name_in, peer_certificate
 from deploy.control.fleet.links import Links, Unavailable
@@ -72,7 +71,7 @@ class JoinTokens:
     def is_valid(self, grant: Grant) -> bool:
         """Check a grant against this host's copy of the state."""
         return (
-            grant.deadline > time.monotonic()
+            grant.deadline > machine.monotonic()
             and grant.fleet_key == key_id(self._state.fleet_keys.current)
             and grant.requester == self._trust.certificates.get(name_in(grant.requester))
         )
@@ -87,8 +86,8 @@ class JoinTokens:
         if not self._has_address:
             raise Unavailable("no other host can reach this one: restart it with `boreal serve --fleet-host ADDRESS`")
 
-        secret, requester = secrets.token_hex(16), peer_certificate(channel.writer)
-        grant = Grant(requester, key_id(self._state.fleet_keys.current), time.monotonic() + TOKEN_SECONDS)
+        secret, requester = machine.secret_hex(16), peer_certificate(channel.writer)
+        grant = Grant(requester, key_id(self._state.fleet_keys.current), machine.monotonic() + TOKEN_SECONDS)
         self._grants[fingerprint(secret.encode())] = grant
         if len(self._grants) > TOKENS_MAX:
             del self._grants[next(iter(self._grants))]
@@ -99,7 +98,7 @@ class JoinTokens:
         return f"{address}:{port}/{fingerprint(self._trust.key.certificate)}/{secret}"
 
     async def _list_own(self, _: bool) -> list[JoinToken]:
-        now = time.monotonic()
+        now = machine.monotonic()
         return [
             JoinToken(digest[:_ID_LENGTH], self._links.name, name_in(grant.requester), int(grant.deadline - now))
             for digest, grant in self._grants.items()

@@ -12,6 +12,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from deploy.control import machine
 from deploy.control.fleet.host_keys import LINK, peer_certificate
 from deploy.control.fleet.state import Placement, State
 from deploy.control.fleet.tasks import EXPECTED, Tasks
@@ -21,7 +22,6 @@ from journal.channel import Channel, Endpoint, Kind, Reply
 from journal.configuration import Peer
 from journal.environment import Network
 from journal.errors import BorealError
-from journal.runtime.host import SystemNetwork, real_environment
 
 logger = logging.getLogger(__name__)
 
@@ -120,7 +120,7 @@ class Links:
         refusal: Callable[[bytes], str] = lambda _: "",
     ) -> None:
         self._refusal = refusal
-        self.network = network or SystemNetwork()
+        self.network = network or machine.environment().network
         self.name = own.name
         self.present = {own.name: own}
         self.late: set[str] = set()
@@ -312,7 +312,8 @@ def known_addresses(settings: ServiceSettings, state: State) -> set[Address]:
 
 def open_endpoint(contexts: tuple[ssl.SSLContext, ssl.SSLContext], network: Network | None = None) -> Endpoint:
     """Return the end of a host's channels, or of those of a command that has the host's key."""
-    environment = dataclasses.replace(real_environment(), network=network or SystemNetwork())
+    environment = machine.environment()
+    environment = dataclasses.replace(environment, network=network or environment.network)
     return Endpoint(environment, "fleet", LINK, "", *contexts)
 
 

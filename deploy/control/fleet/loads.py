@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterable
 
+from deploy.control import machine
 from deploy.control.fleet.links import Links
 from deploy.control.fleet.state import Node
 from deploy.control.fleet.tasks import Tasks
@@ -43,7 +43,7 @@ class Loads:
 
     def is_behind(self, node: Node, others: Iterable[Node]) -> bool:
         """Check whether a node has been running but not ready for `BEHIND_SECONDS`, while another has been ready."""
-        now = time.monotonic()
+        now = machine.monotonic()
 
         def has_been(each: Node, *, is_ready: bool) -> bool:
             return now - self._since.get(each.host, {}).get((each.identifier, is_ready), now) >= BEHIND_SECONDS
@@ -51,7 +51,7 @@ class Loads:
         return has_been(node, is_ready=False) and any(has_been(each, is_ready=True) for each in others)
 
     def _note(self, host: str, loads: dict[str, NodeLoad]) -> None:
-        now, earlier = time.monotonic(), self._since.get(host, {})
+        now, earlier = machine.monotonic(), self._since.get(host, {})
         states = [(identifier, load.is_ready) for identifier, load in loads.items()]
         self.by_host[host], self._since[host] = loads, {each: earlier.get(each, now) for each in states}
 
@@ -60,8 +60,8 @@ class Loads:
         own.pop(SYSTEM, None)
         earlier = self._since[name]
         self._note(name, own)
-        if earlier != self._since[name] or (own and time.monotonic() >= self._sent_at + SEND_SECONDS):
-            self._sent_at = time.monotonic()
+        if earlier != self._since[name] or (own and machine.monotonic() >= self._sent_at + SEND_SECONDS):
+            self._sent_at = machine.monotonic()
             self._links.broadcast(_LOADS, (name, own))
 
     def _forget_silent(self) -> None:

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import time
 
+from deploy.control import machine
 from deploy.control.fleet.links import Links, Unavailable
 from deploy.control.fleet.nodes import member_setting
 from deploy.control.fleet.state import Node, Placement, State
@@ -33,8 +33,8 @@ class MemberOrders:
         order = MemberOrder(
             change, member.name, member.host, member.port, member.witness, is_repeatable=True, successor=successor
         )
-        deadline, reasons = time.monotonic() + ORDER_SECONDS_MAX, {}
-        while time.monotonic() < deadline and self._is_current(placement):
+        deadline, reasons = machine.monotonic() + ORDER_SECONDS_MAX, {}
+        while machine.monotonic() < deadline and self._is_current(placement):
             for each in placement.nodes:
                 try:
                     await self._links.call(each.host, _ORDER, (each.identifier, placement.journal, order))

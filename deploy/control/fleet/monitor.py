@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import re
-import time
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from itertools import product
 
 import msgspec
 
+from deploy.control import machine
 from deploy.control.fleet.links import Body, Links, Result, Unavailable
 from deploy.control.fleet.loads import Loads
 from deploy.control.fleet.scaling import lacks_replicas
@@ -84,11 +84,11 @@ class FleetMonitor(Monitor):
     async def overview(self, listing: Response, *, is_operator: bool) -> Response:
         """Add the regions, and each cluster's members and backup. Only an operator gets hosts and their problems."""
         async with self._surveying:
-            if time.monotonic() > self._surveyed_at + SURVEY_SECONDS:
+            if machine.monotonic() > self._surveyed_at + SURVEY_SECONDS:
                 hosts = list(self._links.present)
                 reports = await asyncio.gather(*(self._ask(each, _HOST_REPORT, True) for each in hosts))
                 self._reports = {host: report for host, report in zip(hosts, reports, strict=True) if report}
-                self._surveyed_at = time.monotonic()
+                self._surveyed_at = machine.monotonic()
         clusters = [each | self._cluster(each["identifier"], is_operator) for each in listing["clusters"]]
         system = self._state.placements.get(SYSTEM)
         fleet = {
@@ -149,9 +149,9 @@ class FleetMonitor(Monitor):
         report = HostReport(self._console_url, {}, self._maintenance.backups, await self._own_problems())
 
         async def ping(region: str, host: str) -> None:
-            began = time.monotonic()
+            began = machine.monotonic()
             if await self._ask(host, _ECHO, True, PING_SECONDS_MAX):
-                report.round_trips_ms[region] = round(1000 * (time.monotonic() - began), 1)
+                report.round_trips_ms[region] = round(1000 * (machine.monotonic() - began), 1)
 
         hosts = {host.region: name for name, host in self._state.hosts.items() if self._links.is_up(name)}
         await asyncio.gather(*map(ping, hosts, hosts.values()))

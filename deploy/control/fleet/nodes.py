@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import time
 from collections.abc import Callable, Sequence
 
 from msgspec.structs import replace
 
+from deploy.control import machine
 from deploy.control.fleet.control import Control
 from deploy.control.fleet.host_keys import fingerprint
 from deploy.control.fleet.links import Links
@@ -228,7 +228,7 @@ class LocalNodes:
         records = filter(None, (self._store.get(each) for key in demanded for each in self._identifiers.get(key, ())))
         identifiers = [each.identifier for each in records if each.membership is not None]
 
-        now = time.monotonic()
+        now = machine.monotonic()
         self.held = {each: self.held.get(each, now) for each in identifiers}
         self._supervisor.hold(frozenset(self.held))
 

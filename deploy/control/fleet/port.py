@@ -11,6 +11,7 @@ import socket
 import ssl
 from collections.abc import Callable, Mapping
 
+from deploy.control import machine
 from deploy.control.fleet.tasks import Tasks
 from deploy.control.service.router import ClientConnection, server_name
 from deploy.control.service.supervisor import Supervisor
@@ -52,7 +53,7 @@ class FleetPort:
         self._loop = asyncio.get_running_loop()
         self._pending = PendingConnections(PENDING_MAX, PENDING_PER_ADDRESS_MAX, PENDING_SECONDS_MAX)
 
-    async def accept(self, listening: socket.socket) -> None:
+    async def accept(self, listening: machine.Socket) -> None:
         """Serve a listening socket until the task is canceled."""
         while True:
             try:
@@ -69,7 +70,7 @@ class FleetPort:
                 await asyncio.sleep(_PAUSE_SECONDS)
             await asyncio.sleep(0)  # a full backlog must not starve the connections that were accepted
 
-    async def _serve(self, connected: socket.socket, address: str) -> None:
+    async def _serve(self, connected: machine.Socket, address: str) -> None:
         self._pending.enter(pending := ClientConnection(connected), address)
 
         def release() -> None:
@@ -94,7 +95,7 @@ class FleetPort:
         finally:
             release()
 
-    async def _peek(self, connected: socket.socket, count: int) -> bytes:
+    async def _peek(self, connected: machine.Socket, count: int) -> bytes:
         """Wait for the first `count` bytes, and leave them in the socket. Raise OSError if it closes first."""
         readable = asyncio.Event()
         connected.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, count)

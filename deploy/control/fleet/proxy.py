@@ -12,14 +12,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-import random
 import socket
 import ssl
-import time
 from collections.abc import Callable, Iterator
 
 import msgspec
 
+from deploy.control import machine
 from deploy.control.fleet.control import Control
 from deploy.control.fleet.host_keys import PROXY
 from deploy.control.fleet.links import Links, Unavailable
@@ -31,7 +30,6 @@ from deploy.control.service.clusters import Cluster, ClusterStore, cluster_of, p
 from deploy.control.service.proxy_slots import ProxySlots
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.supervisor import Supervisor, not_active
-from deploy.server.node.file_limits import descriptor_limit
 from frontend.errors import SqlError
 from journal.channel import Kind
 from journal.frames import read_frame, write_frame
@@ -83,7 +81,7 @@ class Proxy:
         self._connecting = asyncio.Semaphore(CONNECTING_MAX)
         self._refreshed: asyncio.Event | None = None  # set when the next refresh has ended
         self._request_refresh = tasks.repeat("read the status of a new cluster", self._refresh)
-        self._count_max = descriptor_limit() // 8
+        self._count_max = machine.descriptor_limit() // 8
         stalled_max = min(STALLED_MAX, self._count_max // 2)
         self._stalled = PendingConnections(stalled_max, stalled_max, math.inf)
         self._hosts: dict[asyncio.StreamWriter, str] = {}  # the other host of each proxied connection
@@ -97,14 +95,14 @@ class Proxy:
         links.on_change.append(self._drop_orphans)
         links.on_change.append(tasks.repeat("end the connections to failed nodes", self._drop_replaced, CHECK_SECONDS))
 
-    def offer(self, identifier: str, client: socket.socket, message: Client) -> bool:
+    def offer(self, identifier: str, client: machine.Socket, message: Client) -> bool:
         """Pass a client to a node on this host if that needs no waiting, and return whether it was passed."""
         nodes = self._nodes(identifier)
         # Any other choice is left to `hand_over`. Drawing twice would favor the nodes on this host.
         is_local = bool(nodes) and nodes[0].slot.cluster == identifier and self._is_preferred(nodes[0], nodes)
         return is_local and self._supervisor.offer(nodes[0].identifier, client, message)
 
-    async def hand_over(self, identifier: str, client: socket.socket, message: Client) -> None:
+    async def hand_over(self, identifier: str, client: machine.Socket, message: Client) -> None:
         """Pass a client to the first node that takes it. The caller closes its socket. Raise SqlError if none does."""
         if (cluster := self._state.clusters.get(identifier)) is not None and cluster.status == "CREATING":
             await self._wait_for_refresh()  # another host may already have told the client that the clone is complete
@@ -125,7 +123,7 @@ class Proxy:
         if (move := message.move) is not None:  # it waits for its own region, because it would not return from another
             nodes = [node for node in nodes if node.slot.cluster == identifier]
             nodes.sort(key=lambda node: node.number != move.target)
-        deadline = time.monotonic() + self._settings.wake_seconds_max
+        deadline = machine.monotonic() + self._settings.wake_seconds_max
         for node in nodes:
             sent = message if node.slot.cluster == identifier else self._from_peer(cluster, message)
             try:
@@ -135,7 +133,7 @@ class Proxy:
                     continue
                 return
             except SqlError as error:
-                if error.sqlstate == "53300" and time.monotonic() >= deadline:
+                if error.sqlstate == "53300" and machine.monotonic() >= deadline:
                     raise
                 refusal = error
         raise refusal
@@ -163,7 +161,7 @@ class Proxy:
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Serve a connection on which another host proxies a client."""
-        here, there = socket.socketpair()
+        here, there = machine.socket_pair()
         with contextlib.closing(writer), here, there, contextlib.suppress(asyncio.IncompleteReadError):
             frame = await asyncio.wait_for(read_frame(reader), self._settings.wake_seconds_max)
             host, identifier, message = msgspec.msgpack.decode(frame, type=tuple[str, str, Client])
@@ -218,7 +216,9 @@ class Proxy:
             tier = is_down, node.slot.cluster != identifier, needs_gateway and node.slot.role == "full", node.is_standby
             if self._is_preferred(node, nodes):
                 return *tier, False, 0.0
-            return *tier, not load.is_ready, random.expovariate(WEIGHT_MIN + 1 - load.busy)
+            # The least of several exponential draws is each node's with a probability in proportion to its rate.
+            draw = -math.log(1 - machine.random_fraction()) / (WEIGHT_MIN + 1 - load.busy)
+            return *tier, not load.is_ready, draw
 
         return sorted(nodes, key=rank)
 
@@ -231,7 +231,7 @@ class Proxy:
         )
         return node.host == self._links.name and not is_spread
 
-    async def _proxy(self, node: Node, client: socket.socket, message: Client) -> bool:
+    async def _proxy(self, node: Node, client: machine.Socket, message: Client) -> bool:
         """Start proxying a client. Return False if the host does not answer, and raise SqlError if it refuses."""
         host = self._state.hosts[node.host]
         with contextlib.ExitStack() as closing:
@@ -333,7 +333,7 @@ class Proxy:
 
 
 async def _copy(
-    local: socket.socket,
+    local: machine.Socket,
     reader: asyncio.StreamReader,
     writer: asyncio.StreamWriter,
     stalled: PendingConnections,

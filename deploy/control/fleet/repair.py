@@ -11,13 +11,13 @@ tables. Two hosts may both believe that they are. That is safe: plans are transa
 from __future__ import annotations
 
 import logging
-import time
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
 
 from msgspec.structs import replace
 
+from deploy.control import machine
 from deploy.control.fleet.control import Control
 from deploy.control.fleet.links import Links
 from deploy.control.fleet.member_orders import MemberOrders
@@ -95,7 +95,7 @@ class Repair:
     def forgotten(self) -> Changes:
         """Return the changes for hosts that are gone: their unreplicated clones fail, and empty hosts are deleted."""
         state = self._state
-        self._observe(time.monotonic())  # a host that has just started had heard no other at its last check
+        self._observe(machine.monotonic())  # a host that has just started had heard no other at its last check
         gone = Capacity.of(state, self._links, self.lost).unwanted & self._silent_since.keys() & state.hosts.keys()
         changes: Changes = {("host", name): None for name in gone if not state.node_counts[name]}
         for cluster in state.clusters.values() if gone else ():
@@ -141,7 +141,7 @@ class Repair:
         self._broken.update((name, key) for name, key in failing if key in present[name].damaged)
 
     async def _check(self) -> None:
-        now, links = time.monotonic(), self._links
+        now, links = machine.monotonic(), self._links
         self._observe(now)
         capacity, own = Capacity.of(self._state, links, self.lost), links.present[links.name]
         period = (now // WAKE_PERIOD_SECONDS, set(filter(links.is_up, links.present)), set(self._failing_since))
@@ -247,7 +247,7 @@ class Repair:
 
     async def _work(self, key: str, record: Cluster) -> None:
         try:
-            self._tried_at[key] = time.monotonic()
+            self._tried_at[key] = machine.monotonic()
             self._wake_counts[key] += 1
             if record.status == "ACTIVE":
                 async with self._supervisor.awake(record.identifier):
@@ -255,7 +255,7 @@ class Repair:
                         pass
             await self._control.change(partial(self._conclude_clone, key))
         except Exception as error:
-            self._tried_at[key] = time.monotonic()
+            self._tried_at[key] = machine.monotonic()
             log_failure(f"repair cluster {key}", error)
         finally:
             self._running.remove(key)

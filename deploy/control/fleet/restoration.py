@@ -12,15 +12,14 @@ import asyncio
 import contextlib
 import os
 import re
-import socket
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from fnmatch import fnmatchcase
 from itertools import filterfalse
 from pathlib import Path
 
 from msgspec.structs import replace
 
+from deploy.control import machine
 from deploy.control.fleet.admission import removal
 from deploy.control.fleet.identity import found
 from deploy.control.fleet.links import Links
@@ -92,7 +91,7 @@ async def restore(settings: ServiceSettings, address: str, saved: SavedState, sa
     with contextlib.closing(State(settings.directory, FleetKeys.parse(saved.fleet_key))) as state:
         await state.apply(saved.rows)
         say(f"the fleet's state is from {exact_time(round(saved.saved_at * 1e6))}")
-        changes = await asyncio.to_thread(_changes, settings, state, recorded_address(address).rstrip("/"), saved, say)
+        changes = await _changes(settings, state, recorded_address(address).rstrip("/"), saved, say)
         await state.apply(state.encode(state.version + 1, changes))
         AccessKeys(settings.access_keys_file).merge(list(state.keys.values()))
     replace_file(settings.fleet_key_file.with_suffix(".pending"), saved.fleet_key.encode())
@@ -101,12 +100,12 @@ async def restore(settings: ServiceSettings, address: str, saved: SavedState, sa
 
 
 def _answers(host: Host) -> bool:
-    with contextlib.suppress(OSError), socket.create_connection((host.address, host.port), CONNECT_SECONDS_MAX):
+    with contextlib.suppress(OSError), machine.connect(host.address, host.port, CONNECT_SECONDS_MAX):
         return True
     return False
 
 
-def _changes(
+async def _changes(
     settings: ServiceSettings, state: State, target: str, saved: SavedState, say: Callable[[str], None]
 ) -> Changes:
     changes: Changes = {("host", name): None for name in state.hosts}
@@ -121,15 +120,26 @@ def _changes(
         elif point.is_growing:
             growing[point.key] = moved
         changes[POINTS.name, name] = moved
-    with ThreadPoolExecutor(THREADS_MAX) as threads:
+
+    # Each host and each backup takes a round trip or more, so they are asked concurrently.
+    threads, restoring = machine.thread_pool(THREADS_MAX), []
+    try:
         rivals = [each for each in state.hosts.values() if each.backup_target == settings.backup_address]
-        for host, is_running in zip(rivals, threads.map(_answers, rivals), strict=True):
+        answers = await asyncio.gather(*[machine.in_thread(threads, _answers, each) for each in rivals])
+        for host, is_running in zip(rivals, answers, strict=True):
             if is_running:
                 raise ConfigError(f"{host.address}:{host.port} still runs: stop it, or set another backup_target here")
+
         placements = [each for each in state.placements.values() if each.key != SYSTEM]
-        for more, line in threads.map(lambda each: _restored(state, each, target, growing.get(each.key)), placements):
+        restoring = [machine.in_thread(threads, _restored, state, it, target, growing.get(it.key)) for it in placements]
+        for each in restoring:
+            more, line = await each
             changes |= more
             say(line)
+    finally:
+        for each in restoring:  # The first failure ends the restore, so later results are of no interest.
+            each.cancel()
+        threads.shutdown(cancel_futures=True)
     return changes
 
 

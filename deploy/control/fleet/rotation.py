@@ -12,13 +12,13 @@ key gets only old passwords (`named_clusters`), and hosts and roles of doubted o
 from __future__ import annotations
 
 import asyncio
-import secrets
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
 from msgspec.structs import replace
 
+from deploy.control import machine
 from deploy.control.fleet.admission import absent, removal
 from deploy.control.fleet.commands import ROTATE, ROTATION_STAGE
 from deploy.control.fleet.control import Control
@@ -103,7 +103,7 @@ class KeyRotation:
             raise Unavailable("the previous rotation is finishing: wait for it with `boreal fleet rotate --finish`")
         if doubts := list(doubted(state).values()):
             raise Unavailable("\n".join(["a rotation would renew access that may be an intruder's:", *doubts]))
-        new, sender = secrets.token_bytes(KEY_BYTES), HostKey("rotation")
+        new, sender = machine.secret_bytes(KEY_BYTES), HostKey("rotation")
         keys = state.fleet_keys = state.fleet_keys.including([new])
         receivers = [admissions[name].certificate for name in state.hosts if not admissions[name].removed_under]
         valid = [key for key in state.keys.values() if key.revoked_at is None]

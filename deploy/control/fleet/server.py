@@ -17,7 +17,6 @@ import errno
 import logging
 import os
 import signal
-import socket
 from collections.abc import Awaitable, Callable, Collection, Coroutine
 from functools import partial
 from pathlib import Path
@@ -26,6 +25,7 @@ from typing import Any, NamedTuple
 import msgspec
 import sdnotify
 
+from deploy.control import machine
 from deploy.control.fleet.first_host import ensure_fleet
 from deploy.control.fleet.host import FleetHost
 from deploy.control.service import administration
@@ -45,6 +45,7 @@ from deploy.control.service.maintenance import Maintenance
 from deploy.control.service.metering import Metering
 from deploy.control.service.metrics import ServiceMetrics
 from deploy.control.service.model import BILL_OPERATIONS
+from deploy.control.service.processes import SystemProcesses
 from deploy.control.service.restores import serve_restore
 from deploy.control.service.router import Router
 from deploy.control.service.server_certificates import ServerCertificates
@@ -61,7 +62,6 @@ from deploy.server.data_directory import lock
 from deploy.server.node.process import keep_watchdog
 from frontend.errors import SqlError
 from frontend.http.connections import HttpConnections
-from frontend.http.lazy_listener import listen
 from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT, AccessKeys
 from journal import process_time, system
 from journal.durable_files import replace_file
@@ -73,9 +73,9 @@ RENEWAL_CHECK_SECONDS = 86_400.0
 
 
 class _Sockets(NamedTuple):
-    pg: list[socket.socket]
-    api: list[socket.socket]
-    fleet: list[socket.socket]
+    pg: list[machine.Socket]
+    api: list[machine.Socket]
+    fleet: list[machine.Socket]
 
 
 def prepare_directory(settings: ServiceSettings) -> None:
@@ -112,29 +112,46 @@ def run_service(
     system.raise_file_limit()
     logs.configure(settings.log_level, settings.log_format, is_shared=True)
     environment = public_environment() if settings.isolate_accounts else None
+
+    async def run() -> None:
+        stop, reload = asyncio.Event(), asyncio.Event()
+        for number, event in ((signal.SIGTERM, stop), (signal.SIGINT, stop), (signal.SIGHUP, reload)):
+            asyncio.get_running_loop().add_signal_handler(number, event.set)
+
+        notifier = sdnotify.SystemdNotifier()
+        watchdog = asyncio.create_task(keep_watchdog(notifier))
+        try:
+            await serve_host(
+                settings, stop, reload, announce, notifier.notify, shows_secret=shows_secret, host_count=host_count
+            )
+        finally:
+            watchdog.cancel()
+
     with lock(settings.directory), contextlib.closing(ForkServer(environment, is_preloaded=is_preloaded)) as forks:
-        asyncio.run(_serve(settings, forks, announce, shows_secret=shows_secret, host_count=host_count))
+        machine.install(machine.Machine(SystemProcesses(forks)))
+        asyncio.run(run())
 
 
-def _signal_events(loop: asyncio.AbstractEventLoop) -> tuple[asyncio.Event, asyncio.Event]:
-    """Return the events that signals set to stop the service, and to reload its files."""
-    stop, reload = asyncio.Event(), asyncio.Event()
-    for number, event in ((signal.SIGTERM, stop), (signal.SIGINT, stop), (signal.SIGHUP, reload)):
-        loop.add_signal_handler(number, event.set)
-    return stop, reload
-
-
-async def _serve(
+async def serve_host(
     settings: ServiceSettings,
-    forks: ForkServer,
+    stop: asyncio.Event,
+    reload: asyncio.Event,
     announce: Callable[[str], None],
+    notify: Callable[[str], None] = lambda _: None,
     *,
-    shows_secret: bool,
-    host_count: int,
+    shows_secret: bool = False,
+    host_count: int = 0,
 ) -> None:
-    """Start the parts of the service, wait for a signal or a failure, and stop them in the reverse order."""
-    loop, notifier = asyncio.get_running_loop(), sdnotify.SystemdNotifier()
-    stop, reload = _signal_events(loop)
+    """Start the parts of a host, wait for `stop` or a failure, and stop them in the reverse order.
+
+    The host's directory must exist (`prepare_directory`), and the machine must have `processes`. `run_service`
+    describes the errors and the other arguments.
+
+    Args:
+        reload: The caller sets it to have the host read its certificates again.
+        notify: Receives the host's state in the notation of sd_notify(3).
+    """
+    loop = asyncio.get_running_loop()
     async with contextlib.AsyncExitStack() as closing:
 
         def spawn(work: Coroutine[Any, Any, object]) -> asyncio.Task[object]:
@@ -148,9 +165,9 @@ async def _serve(
         files = _certificates(settings)
         store = ClusterStore(settings)
         _isolate(settings, store, closing)
-        await forks.loaded()
+        await machine.processes().ready()
 
-        supervisor = Supervisor(settings, store, forks)
+        supervisor = Supervisor(settings, store)
         lifecycle = Lifecycle(settings, store, supervisor, StreamHost(settings, store, supervisor))
         maintenance = Maintenance(settings, store, supervisor)
         fleet = FleetHost(settings, store, supervisor, lifecycle, maintenance, sockets.fleet, host_count)
@@ -171,7 +188,6 @@ async def _serve(
             await router.run(sockets.pg)
 
         tasks = list(map(spawn, (route(), stop.wait(), metering.run(), metering.ledger.run())))
-        spawn(keep_watchdog(notifier))
         closing.push_async_callback(supervisor.close)
         closing.push_async_callback(lifecycle.stop)
         for cluster in store.all():  # resumes interrupted clones and deletions
@@ -202,10 +218,10 @@ async def _serve(
 
         message = _publish(settings, files, shows_secret=shows_secret, is_multi_region=len(calls.regions) > 2)
         closing.callback((settings.directory / ADDRESSES_NAME).unlink, missing_ok=True)
-        notifier.notify("READY=1")
+        notify("READY=1")
         announce(message)
         ended, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
-        notifier.notify("STOPPING=1")
+        notify("STOPPING=1")
         ended.pop().result()  # raises the error of a task that has failed
 
 
@@ -259,9 +275,9 @@ def _aws_services(stacks: Runner, scope: BackupScope, metering: Metering) -> lis
     ]
 
 
-async def _listen(setting: str, host: str, port: int, closing: contextlib.AsyncExitStack) -> list[socket.socket]:
+async def _listen(setting: str, host: str, port: int, closing: contextlib.AsyncExitStack) -> list[machine.Socket]:
     try:
-        return [closing.enter_context(each) for each in await listen(host, port)]
+        return [closing.enter_context(each) for each in await machine.listen(host, port)]
     except (OSError, UnicodeError) as error:
         refusal = ConfigError(f"{setting} {port} on {host}: {error}")
         if isinstance(error, OSError) and error.errno == errno.EADDRINUSE:

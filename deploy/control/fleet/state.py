@@ -10,18 +10,17 @@ digest of all other rows, which shows whether later rows continue a given copy.
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import hashlib
 import sqlite3
 from collections import Counter
 from collections.abc import Sequence
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, Literal, NamedTuple
 
 import msgspec
 
+from deploy.control import machine
 from deploy.control.fleet import host_keys
 from deploy.control.service.clusters import SYSTEM, Cluster, RangeSource, Role
 from deploy.control.service.fleet_keys import FleetKeys, key_id
@@ -286,7 +285,7 @@ class State:
         self._others = TableCache()
         self.read = self._others.read
         self.fleet_keys = self._stored_keys = fleet_keys
-        self._thread = ThreadPoolExecutor(1)
+        self._thread = machine.thread_pool(1)
         self._file = sqlite3.connect(directory / FILE_NAME, check_same_thread=False)
         self._file.executescript(
             "PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL;"
@@ -325,7 +324,7 @@ class State:
 
     async def rows_after(self, version: int, key: str, count_max: int = PAGE_ROWS) -> list[Row]:
         """Return the rows that follow (version, key) in that order. A `count_max` of -1 means all."""
-        return await asyncio.wrap_future(self._thread.submit(self._read, version, key, count_max))
+        return await machine.in_thread(self._thread, self._read, version, key, count_max)
 
     def is_continued_by(self, rows: Sequence[Row]) -> bool:
         """Check whether the argument of `apply` comes from a state that once equaled this copy, or from a recovery."""
@@ -352,13 +351,13 @@ class State:
         generation = rows[-1].version >> GENERATION_SHIFT
         rows = [row for row in rows if row.version >> GENERATION_SHIFT == generation]
         if (earlier := self.version >> GENERATION_SHIFT) in (0, generation):
-            await asyncio.wrap_future(self._thread.submit(self._write, rows, None))
+            await machine.in_thread(self._thread, self._write, rows, None)
             self._remember(rows)
         else:  # a recovery has stamped every row that it knew, but this copy may know more
             await self._replace(rows, self._directory / f"{FILE_NAME}.{earlier}")
 
     async def _replace(self, rows: Sequence[Row], kept: Path) -> None:
-        await asyncio.wrap_future(self._thread.submit(self._write, rows, kept))
+        await machine.in_thread(self._thread, self._write, rows, kept)
         for each in (*self._tables.values(), self.node_counts):
             each.clear()
         self.deleted.clear()

@@ -11,21 +11,18 @@ names are random, so a host that replaces a lost one can use the same target.
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import logging
 import os
-import secrets
-import time
 import zlib
 from collections.abc import Awaitable, Callable, Iterable
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import msgspec
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
 
+from deploy.control import machine
 from deploy.control.fleet.control import Control
 from deploy.control.fleet.links import Links
 from deploy.control.fleet.state import Host, Row
@@ -146,7 +143,7 @@ class StateBackup:
         self._links = links
         self._is_steward = is_steward
         self._save = save
-        self._threads = ThreadPoolExecutor(4)
+        self._threads = machine.thread_pool(4)
         self._written: object = None
         self._checked: object = None
         if settings.backup_target:
@@ -197,9 +194,7 @@ class StateBackup:
 
     async def _own_objects(self) -> list[Item]:
         settings = self._settings
-        items = await asyncio.wrap_future(
-            self._threads.submit(lambda: open_target(settings.backup_target).items(FOLDER))
-        )
+        items = await machine.in_thread(self._threads, lambda: open_target(settings.backup_target).items(FOLDER))
         if items and items[-1].name.removesuffix(SUFFIX).rpartition("-")[2] not in self._state.read(LINEAGE):
             raise BackupError(f"{settings.backup_address} belongs to another fleet: set another backup_target")
         return items
@@ -209,7 +204,7 @@ class StateBackup:
             self.error, self._checked = "", None
             self._links.announce(saved_version=None)
             return
-        period = time.monotonic() // min(self._settings.backup_seconds, LIST_SECONDS_MAX)
+        period = machine.monotonic() // min(self._settings.backup_seconds, LIST_SECONDS_MAX)
         try:
             await self._control.change(lambda: {} if self._state.read(LINEAGE) else {(LINEAGE.name, new_name()): 0})
             version = self._state.version
@@ -226,7 +221,7 @@ class StateBackup:
         settings, state, items = self._settings, self._state, await self._own_objects()
         sources = [*self.clusters(), *(each for point in state.read(POINTS).values() for each in point.sources)]
         uris = {settings.kms_key, *(each.kms_key for each in sources)}
-        files = await asyncio.wrap_future(self._threads.submit(_read_key_files, uris))
+        files = await machine.in_thread(self._threads, _read_key_files, uris)
         if self._written == (state.version, files, items):
             return
         rows, lineage, keys = await state.rows_after(0, "", -1), state.read(LINEAGE), state.fleet_keys
@@ -234,7 +229,7 @@ class StateBackup:
         if items and items[-1].name > name:
             raise BackupError(f"{settings.backup_address} has a later state than this host")
         shared = {"domain": settings.domain, "profile": settings.profile}
-        saved = SavedState(time.time(), settings.backup_address, shared, keys.text(), files, rows)
+        saved = SavedState(machine.wall_seconds(), settings.backup_address, shared, keys.text(), files, rows)
         own = _backup_key(keys.current).public_key().public_bytes(Encoding.OpenSSH, PublicFormat.OpenSSH).decode()
         recipients = [own, *filter(None, [settings.restore_public_key]), *settings.backup_encrypt_to]
 
@@ -247,12 +242,12 @@ class StateBackup:
                 logger.warning("could not delete the fleet's earlier states: %s", error)
             return target.items(FOLDER)
 
-        self._written = rows[-1].version, files, await asyncio.wrap_future(self._threads.submit(put))
+        self._written = rows[-1].version, files, await machine.in_thread(self._threads, put)
 
 
 def new_name() -> str:
     """Return a name for `LINEAGE`."""
-    return secrets.token_hex(8)
+    return machine.secret_hex(8)
 
 
 def _read_key_files(uris: Iterable[str]) -> dict[str, bytes]:

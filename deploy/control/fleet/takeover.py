@@ -10,9 +10,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import time
 from collections.abc import Iterator
 
+from deploy.control import machine
 from deploy.control.fleet.links import Links
 from deploy.control.fleet.loads import Loads
 from deploy.control.fleet.member_orders import MemberOrders
@@ -60,8 +60,8 @@ class Takeover:
 
     async def wait_for_standbys(self) -> None:
         """Wait until this host, which has announced that it stops, has no vote that a standby could take."""
-        deadline = time.monotonic() + STOP_SECONDS_MAX
-        while time.monotonic() < deadline and any(  # noqa: ASYNC110 - there is no event to wait for
+        deadline = machine.monotonic() + STOP_SECONDS_MAX
+        while machine.monotonic() < deadline and any(  # noqa: ASYNC110 - there is no event to wait for
             each.state == "member" and self._links.is_up(each.host) and self._loads.of(each).is_ready
             for placement, node, voters in self._ready_nodes()
             if node in voters
@@ -83,7 +83,7 @@ class Takeover:
 
     async def _check(self) -> None:
         """Start a takeover for each standby on this host whose voter has failed, is stopping or is unused."""
-        now, links, hosts = time.monotonic(), self._links, self._state.hosts
+        now, links, hosts = machine.monotonic(), self._links, self._state.hosts
         if links.name not in hosts or not links.is_up(links.name):
             return  # A host that is stopping, or not in the fleet, must not take a vote.
 

@@ -6,10 +6,10 @@ import asyncio
 import logging
 import math
 import sqlite3
-import time
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any
 
+from deploy.control import machine
 from journal.errors import BorealError
 
 logger = logging.getLogger(__name__)
@@ -33,7 +33,7 @@ class Tasks:
 
     def stay_active(self) -> None:
         """Note that there may be work. After the first call, periodic steps slow down unless further calls follow."""
-        self._active_until = time.monotonic() + ACTIVE_SECONDS
+        self._active_until = machine.monotonic() + ACTIVE_SECONDS
         while self._resting:
             self._resting.pop().set()
 
@@ -77,7 +77,7 @@ class Tasks:
         if not seconds:
             await wanted.wait()
             return
-        if time.monotonic() > self._active_until:
+        if machine.monotonic() > self._active_until:
             self._resting.add(wanted)
             seconds = max(seconds, RESTING_SECONDS)
         timer = asyncio.get_running_loop().call_later(seconds, wanted.set)

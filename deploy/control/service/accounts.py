@@ -12,16 +12,15 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-import time
 import types
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Generator, Iterator, Mapping
-from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Annotated, Any, Protocol, TypeVar
 
 import msgspec
 
+from deploy.control import machine
 from deploy.control.service.model import ApiError, over_quota
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.tables import Table, TableCache
@@ -113,7 +112,7 @@ class Accounts:
         self._changes = Allowances(CHANGES_BURST_SECONDS)
         self._queues: defaultdict[tuple[str, str], asyncio.Lock] = defaultdict(asyncio.Lock)  # by purpose and account
         self._starting = asyncio.Lock()
-        self._thread = ThreadPoolExecutor(1)  # tenants' work must not occupy the threads that save changes
+        self._thread = machine.thread_pool(1)  # tenants' work must not occupy the threads that save changes
         self._acting: dict[object, str] = {}  # by task
 
     def all(self) -> set[str]:
@@ -121,7 +120,7 @@ class Accounts:
         names = {each.account for each in self.clusters.values()}
         with contextlib.suppress(AccessKeyError):  # every call and login reports that
             names.update(key.account for key in self._keys.all() if key.revoked_at is None)
-        self._count, self._counted_at = len(names), time.monotonic()
+        self._count, self._counted_at = len(names), machine.monotonic()
         return names
 
     def quotas(self, account: str) -> Quotas:
@@ -131,7 +130,7 @@ class Accounts:
 
     def is_limited(self, account: str) -> bool:
         """Check whether an account's share is less than the whole."""
-        if time.monotonic() > self._counted_at + RECOUNT_SECONDS:
+        if machine.monotonic() > self._counted_at + RECOUNT_SECONDS:
             self.all()
         percent = self.quotas(account).share_percent
         return self._count > 1 if percent is None else percent < 100
@@ -253,14 +252,14 @@ class Accounts:
         steps = work.__await__()
         resume: Callable[[], object] = steps.__next__
         while True:
-            began = time.thread_time()
+            began = machine.cpu_seconds()
             try:
                 awaited = resume()
             except StopIteration as end:
                 result: Result = end.value
                 return result
             finally:
-                seconds = time.thread_time() - began
+                seconds = machine.cpu_seconds() - began
                 if account := payer():
                     self._charge_cpu(account, seconds)
                 elif not self._is_address_refused(address):  # otherwise refusals alone would keep it refused
@@ -281,16 +280,16 @@ class Accounts:
 
         def timed() -> Result:
             nonlocal seconds
-            began = time.thread_time()
+            began = machine.cpu_seconds()
             try:
                 return work()
             finally:
-                seconds = time.thread_time() - began
+                seconds = machine.cpu_seconds() - began
 
         async with self.queue("compute", account):
             self._require_cpu(account)
             try:
-                return await asyncio.wrap_future(self._thread.submit(timed))
+                return await machine.in_thread(self._thread, timed)
             finally:
                 self._charge_cpu(account, seconds)
 

@@ -30,7 +30,9 @@ TEXT_LENGTH_MAX = 700
 
 
 class ActivityReporter(logging.Handler):
-    """Reports on a started node from now until `finish`. It takes the logins from the node's audit logger."""
+    """Reports on a started node from `start` until `finish`. It takes the logins from the node's audit logger."""
+
+    _task: asyncio.Task[None]
 
     def __init__(self, node: Node, channel: Channel) -> None:
         super().__init__()
@@ -40,6 +42,9 @@ class ActivityReporter(logging.Handler):
         self._reported = _read(self._counters)
         self._logins: Counter[Login] = Counter()
         self._has_logins = asyncio.Event()
+
+    def start(self) -> None:
+        """Start collecting logins and sending reports."""
         audit.logger.propagate, audit.logger.disabled = not audit.logger.disabled, False
         audit.logger.addHandler(self)
         self._task = asyncio.create_task(self._run())

@@ -12,6 +12,7 @@ from typing import Any, Literal
 import msgspec
 from msgspec.structs import asdict, replace
 
+from deploy.control import machine
 from deploy.control.service.accounts import BACKUP_QUOTAS, QUOTAS, Quotas
 from deploy.control.service.audit import record_action
 from deploy.control.service.bills import PRICES, month_name, month_of
@@ -71,7 +72,7 @@ Request = ChangeCluster | SetQuotas | SetPrices | ShowAccounts
 def administer(directory: Path, request: Request) -> dict[str, Any]:
     """Send a request to the service in a directory, and return its reply. Raise ServiceError."""
     try:
-        with socket.socket(socket.AF_UNIX) as connection, connection.makefile("rb") as reader:
+        with machine.new_socket(socket.AF_UNIX) as connection, connection.makefile("rb") as reader:
             connection.settimeout(SECONDS_MAX)
             with system.short_path(directory / SERVICE_SOCKET_NAME) as path:
                 connection.connect(path)

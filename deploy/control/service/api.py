@@ -11,8 +11,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import socket
-import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
@@ -22,6 +20,7 @@ import msgspec
 from aiohttp import web
 from aiohttp.http_exceptions import HttpProcessingError
 
+from deploy.control import machine
 from deploy.control.service.accounts import Accounts
 from deploy.control.service.audit import AuditLog, Entry, without_secrets
 from deploy.control.service.console import ServiceConsole
@@ -95,7 +94,7 @@ async def serve_api(
     settings: ServiceSettings,
     operations: Calls,
     supervisor: Destinations,
-    sockets: Sequence[socket.socket],
+    sockets: Sequence[machine.Socket],
     tls: ServerTls,
     routes: Sequence[web.RouteDef] = (),
     services: Sequence[AwsService] = (),
@@ -188,7 +187,7 @@ class _Handler:
         return web.Response(status=status, body=body, headers=headers, content_type=content_type)
 
     def _is_first_of_minute(self, entry: Entry) -> bool:
-        if (minute := time.monotonic() // 60) != self._minute or len(self._polls) >= POLLS_MAX:
+        if (minute := machine.monotonic() // 60) != self._minute or len(self._polls) >= POLLS_MAX:
             self._minute, self._polls = minute, set()
         count = len(self._polls)
         self._polls.add(msgspec.json.encode((entry.user_identity, entry.source_address, entry.request_parameters)))

@@ -12,15 +12,15 @@ import logging
 import os
 import sqlite3
 import sys
-import time
-import uuid
 from collections import Counter
 from collections.abc import Sequence
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Protocol
 
 import msgspec
 
+from deploy.control import machine
 from deploy.control.service.audit_store import AuditStore, create_private
 from deploy.control.service.model import lower_first
 from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT, AccessKey
@@ -66,8 +66,8 @@ class Entry(msgspec.Struct, rename="camel", omit_defaults=True):
     @classmethod
     def now(cls, source: str, name: str, region: str = "", address: str = "", user_agent: str = "") -> Entry:
         """Return the entry of a change that is made now."""
-        now = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
-        return cls(now, source, name, region, str(uuid.uuid4()), address, user_agent, read_only=False)
+        now = f"{datetime.fromtimestamp(int(machine.wall_seconds()), UTC):%Y-%m-%dT%H:%M:%SZ}"
+        return cls(now, source, name, region, machine.new_uuid(), address, user_agent, read_only=False)
 
     def identify(self, key: AccessKey) -> None:
         """Attribute the entry to a key and its account."""
@@ -167,7 +167,7 @@ class AuditLog:
         """Return False for an entry that is only counted."""
         account = entry.recipient_account_id
         if entry.user_identity is None:
-            if (minute := int(time.monotonic() // 60)) != self._minute:
+            if (minute := int(machine.monotonic() // 60)) != self._minute:
                 self._minute, self._unauthenticated = minute, Counter()
             self._unauthenticated[account] += 1
             if self._unauthenticated[account] > UNAUTHENTICATED_PER_MINUTE_MAX:

@@ -11,12 +11,13 @@ import contextlib
 import os
 import sqlite3
 import threading
-import time
 import weakref
 from collections.abc import Iterator, Sequence
 from functools import cached_property
 from pathlib import Path
 from typing import NamedTuple
+
+from deploy.control import machine
 
 FILE_NAME = "audit.db"
 SHARE = 32
@@ -65,7 +66,7 @@ class AuditStore:
         """Store new entries, each given as its account, its kind and its JSON."""
         with self._writing(is_durable=is_durable) as file:
             [(origin, last)] = file.execute("SELECT origin, number FROM own LEFT JOIN positions USING (origin)")
-            now_us = time.time_ns() // 1000
+            now_us = machine.wall_us()
             # The time keeps an old disk image from using numbers again.
             for number, entry in enumerate(entries, max(now_us, (last or 0) + 1)):
                 self._insert(StoredEntry(now_us, origin, number, *entry))

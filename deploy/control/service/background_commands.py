@@ -3,15 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import os
-import sys
 from pathlib import Path
 
 import msgspec
 
+from deploy.control import machine
 from deploy.control.service.clusters import DATA_NAME, Cluster, ClusterStore
-from deploy.control.service.isolation import command_environment, read_end
+from deploy.control.service.isolation import command_environment
 from deploy.server.backup.missing_objects import Contents
 from deploy.server.backup.status_file import without_secrets
 from journal.durable_files import replace_file
@@ -76,28 +74,19 @@ async def run_command(store: ClusterStore, cluster: Cluster, *words: str, target
     directory, writes = store.directory(cluster.identifier), bool(target) and words[0] != "check"
     if store.isolation is not None:  # the broker opens the target for the tenant's process
         words = tuple([word.replace(target, without_secrets(target)) for word in words])
+
     async with command_environment(store.isolation, directory, cluster.owner, target, writes=writes) as environment:
-        process = await asyncio.create_subprocess_exec(
-            *(sys.executable, "-P", "-m", "deploy.tools.cli.background", str(os.getpid()), *words),
-            stdin=asyncio.subprocess.DEVNULL,
-            stdout=asyncio.subprocess.PIPE,
-            stderr=asyncio.subprocess.STDOUT,
-            env=environment,
-            start_new_session=True,  # Ctrl-C must not be recorded as a failure
+        program = machine.Program(
+            "deploy.tools.cli.background", words, environment, merges_errors=True, stop_seconds=STOP_SECONDS_MAX
         )
-        assert process.stdout is not None
         try:
             async with asyncio.timeout(None if writes else COMMAND_SECONDS_MAX):
-                output = (await read_end(process.stdout)).decode(errors="replace")
-                await process.wait()
+                ended = await machine.processes().run(program)
         except TimeoutError:
             raise CommandFailed(f"it did not finish within {COMMAND_SECONDS_MAX:g} s") from None
-        finally:
-            for end in (process.terminate, process.kill):
-                with contextlib.suppress(ProcessLookupError, TimeoutError):
-                    end()
-                    await asyncio.wait_for(process.wait(), STOP_SECONDS_MAX)
+
     # `boreal data backup` only logs that a base snapshot has failed, although a restore may need it.
-    if process.returncode or " ERROR " in output:
-        raise CommandFailed(output, process.returncode)
+    output = ended.output.decode(errors="replace")
+    if ended.status or " ERROR " in output:
+        raise CommandFailed(output, ended.status)
     return output[-MESSAGE_LENGTH_MAX:].strip()

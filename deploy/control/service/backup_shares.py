@@ -11,11 +11,11 @@ the hosts' disks.
 
 from __future__ import annotations
 
-import shutil
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 
+from deploy.control import machine
 from deploy.control.service.accounts import HINT, Accounts
 from deploy.control.service.recovery_points import POINTS, RecoveryPoint
 from deploy.control.service.settings import ServiceSettings
@@ -43,7 +43,7 @@ class BackupShares:
         self._bill = bill
         self._used, self._stored = Counter[str](), Counter[str]()
         self._free_bytes: int | None = None  # None for a bucket, which reports no size
-        self._disk_bytes = shutil.disk_usage(settings.directory).total if settings.backup_target else 0
+        self._disk_bytes = machine.disk_usage(settings.directory).total_bytes if settings.backup_target else 0
 
     def read_free_bytes(self) -> int | None:
         """Return the free space of a directory target, or None if it is unknown. This may block on a network."""
@@ -51,7 +51,8 @@ class BackupShares:
         if not target or "://" in target:
             return None
         try:
-            return shutil.disk_usage(next(each for each in (Path(target), *Path(target).parents) if each.exists())).free
+            nearest = next(each for each in (Path(target), *Path(target).parents) if each.exists())
+            return machine.disk_usage(nearest).free_bytes
         except OSError:  # the next backup fails too, and reports the reason
             return None
 

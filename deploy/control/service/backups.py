@@ -13,15 +13,14 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-import time
 from collections.abc import Awaitable, Callable, Iterable
-from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import NamedTuple, Protocol, TypeVar
 
 import msgspec
 from msgspec.structs import replace
 
+from deploy.control import machine
 from deploy.control.service.audit import record_action
 from deploy.control.service.background_commands import (
     CHECK_SECONDS_MAX,
@@ -156,7 +155,7 @@ class Backups:
         self._store = store
         self._supervisor = supervisor
         self._scope = scope
-        self._threads = ThreadPoolExecutor(2 * JOBS_MAX + 2)  # a silent bucket must not block the threads that save
+        self._threads = machine.thread_pool(2 * JOBS_MAX + 2)  # a silent bucket must not block the threads that save
         self._errors: dict[str, str] = {}
         self._warnings: dict[tuple[str, str], str] = {}  # by cluster and command
         self._jobs: dict[str, _Job] = {}
@@ -187,7 +186,7 @@ class Backups:
                 tasks.create_task(self._allow_uploads())
                 tasks.create_task(self._count_bytes())
             while True:
-                now, points = time.monotonic(), self._scope.tables.read(POINTS).values()
+                now, points = machine.monotonic(), self._scope.tables.read(POINTS).values()
                 requested = {each.key for each in points if each.status == "CREATING"}
                 usable = [each for each in self._store.all() if each.takes_clients or each.awaits_backup]
                 requested.update(each.journal_key for each in usable if each.awaits_backup)
@@ -218,7 +217,7 @@ class Backups:
                     if key in self._watched and (self._needs_help(record) or self._must_measure(record)):
                         checked_at.pop(key, None)
                     job = _Job(key in requested or erased_us != erasures.get(key, 0), record.owner)
-                    is_due = checked_at.get(key, due_at) <= due_at and time.monotonic() < now + pause_seconds
+                    is_due = checked_at.get(key, due_at) <= due_at and machine.monotonic() < now + pause_seconds
                     if (job.is_requested or is_due) and self._has_turn(key, job):
                         self._jobs[key], erasures[key], checked_at[key] = job, erased_us, now
                         task = tasks.create_task(self._run_job(key, self._work(record)))
@@ -231,7 +230,7 @@ class Backups:
 
     async def _count_bytes(self) -> None:
         while True:
-            self.shares.update(await asyncio.wrap_future(self._threads.submit(self.shares.read_free_bytes)))
+            self.shares.update(await machine.in_thread(self._threads, self.shares.read_free_bytes))
             if self._scope.keeps_target():
                 self.shares.bill()
             await asyncio.sleep(POLL_SECONDS * max(1, len(self._scope.tables.read(POINTS)) / CLUSTERS_PER_POLL))
@@ -247,19 +246,19 @@ class Backups:
         ended_at, seconds = self._measured.get(key, (-math.inf, 0.0))
         if is_urgent:
             pause_seconds = min(max(POLL_SECONDS, MEASURE_PAUSE_FACTOR * seconds), pause_seconds)
-        return time.monotonic() >= ended_at + pause_seconds
+        return machine.monotonic() >= ended_at + pause_seconds
 
     async def _measure(self, record: Cluster) -> Contents:
-        began = time.monotonic()
+        began = machine.monotonic()
         self._measured[record.journal_key] = began, LISTING_SECONDS_MAX  # a failure is not retried immediately
         items = await self._in_folder(record.backup_folder, lambda target: target.items(""))
-        self._measured[record.journal_key] = time.monotonic(), time.monotonic() - began
+        self._measured[record.journal_key] = machine.monotonic(), machine.monotonic() - began
         return Contents({item.name: item.byte_count for item in items})
 
     async def _allow_uploads(self) -> None:
         until: dict[str, float] = {}
         while True:
-            now = time.monotonic()
+            now = machine.monotonic()
             records = {each.identifier: each for each in (*self._watched.values(), *self._storage_nodes)}
             # An account can fill the target long before a permission ends, so it loses that immediately.
             overflowing = {name for name, each in records.items() if self.shares.overflows(each.account)}
@@ -273,7 +272,7 @@ class Backups:
             if self._store.isolation is not None:
                 self._store.isolation.uploaders = set(until)
             for record in running:  # in every round, because the process may be a new one
-                seconds = until.get(record.identifier, 0) - time.monotonic()
+                seconds = until.get(record.identifier, 0) - machine.monotonic()
                 self._supervisor.send(record.identifier, Upload(record.backup_folder, seconds))
             await asyncio.sleep(POLL_SECONDS)
 
@@ -334,7 +333,7 @@ class Backups:
 
     async def _in_folder(self, folder: str, work: Callable[[EncryptingTarget], Result]) -> Result:
         address = self._address(folder)
-        return await asyncio.wrap_future(self._threads.submit(lambda: work(EncryptingTarget(open_target(address)))))
+        return await machine.in_thread(self._threads, lambda: work(EncryptingTarget(open_target(address))))
 
     def _address(self, folder: str) -> str:
         if not self._settings.backup_target:
@@ -434,7 +433,7 @@ class Backups:
             await asyncio.sleep(RETRY_SECONDS if attempt else 0)
             try:
                 async with self._supervisor.awake(record.identifier):
-                    await asyncio.wrap_future(self._threads.submit(await_commits, data))
+                    await machine.in_thread(self._threads, await_commits, data)
                     return await work()
             except (BorealError, OSError) as error:
                 logger.error("cluster %s: a requested backup has failed: %s", record.identifier, error)
@@ -446,7 +445,7 @@ class Backups:
         async def take() -> RecoveryPoint:
             await self._scope.require_target(self._scope.group(point.key))
             for step in (commit_nothing, await_commits):  # a backup without an event cannot be restored
-                await asyncio.wrap_future(self._threads.submit(step, directory / DATA_NAME))
+                await machine.in_thread(self._threads, step, directory / DATA_NAME)
             erased_us, objects = read_erasure(directory), await self._take(record, point.folder)
             return replace(point, status="COMPLETED", erased_us=erased_us, byte_count=sum(objects.sizes.values()))
 

@@ -6,7 +6,6 @@ import http.client
 import os
 import re
 import shlex
-import socket
 import ssl
 from contextlib import closing
 from dataclasses import dataclass, field, replace
@@ -16,6 +15,7 @@ from urllib.parse import quote, urlencode, urlsplit
 
 import msgspec
 
+from deploy.control import machine
 from deploy.control.service.local_hosts import serving_hosts
 from deploy.control.service.model import ALL_OPERATIONS, BILL_OPERATIONS, OPERATIONS
 from deploy.control.service.settings import ACCESS_KEYS_NAME, ADDRESSES_NAME, Addresses, ServiceSettings
@@ -252,10 +252,10 @@ class ServiceClient:
         context = ssl.create_default_context(cafile=self.api_ca_file or self.addresses.ca_file or None)
         connection = http.client.HTTPSConnection(parts.netloc, timeout=SECONDS_MAX, context=context)
         if self.is_on_host:  # any other name may get the operator's certificate, whose CA is not known here
-            plain = socket.create_connection((connection.host, connection.port), SECONDS_MAX)
+            plain = machine.connect(connection.host, connection.port, SECONDS_MAX)
             connection.sock = context.wrap_socket(plain, server_hostname="localhost")
         elif connection.host.startswith("api.dsql.") and self.addresses.pg_address:  # it may have no DNS entry
-            plain = socket.create_connection((self.addresses.pg_address, connection.port), SECONDS_MAX)
+            plain = machine.connect(self.addresses.pg_address, connection.port, SECONDS_MAX)
             connection.sock = context.wrap_socket(plain, server_hostname=connection.host)
         return connection
 

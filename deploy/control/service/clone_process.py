@@ -8,16 +8,19 @@ input closes, so it never outlives the service.
 
 from __future__ import annotations
 
+import io
 import os
 import shutil
 import sys
 import tempfile
 import threading
-import time
+from collections.abc import Sequence
 from pathlib import Path
+from typing import TextIO
 
 import msgspec
 
+from deploy.control import machine
 from deploy.control.service.clusters import CloneOrder, CloneResult, Failure, RangeSource
 from deploy.control.service.wake_file import read_erasure
 from deploy.server.admin.api import (
@@ -125,10 +128,10 @@ def _await_upload(order: CloneOrder, archive: EncryptingTarget) -> RestorePoint:
             return _point_at(order, newest)
         if waited_seconds == LEASES_SECONDS and not (newest and newest.last >= position):
             commit_nothing(source)  # the member defers an upload that would have only its gateways' leases
-        time.sleep(1)
+        machine.sleep(1)
     lacks_base = newest is not None and newest.last >= position
     parts = [begun_ns(each.name) / 1e9 for each in archive.items(RANGES)] if lacks_base else []
-    is_stalled = all(abs(time.time() - at) > STALLED_SECONDS_MAX for at in (order.began_at, *parts))
+    is_stalled = all(abs(machine.wall_seconds() - at) > STALLED_SECONDS_MAX for at in (order.began_at, *parts))
     message = f"the source's archive lacks {'a base snapshot' if lacks_base else 'its latest commits'}"
     raise (BackupError if is_stalled else ControlError)(message)
 
@@ -171,19 +174,9 @@ def _clone_member(order: CloneOrder, config: Config) -> None:
     restore(target.with_kms_keys(), config, point, is_recent=False, progress=lambda *_: None)
 
 
-def _exit_with_service() -> None:
-    os.read(sys.stdin.fileno(), 1)
-    os._exit(1)
-
-
-def main() -> None:
-    """Carry out the order on standard input."""
-    enter_from_environment()
-    order = msgspec.json.decode(sys.stdin.buffer.readline(), type=CloneOrder)
-    threading.Thread(target=_exit_with_service, daemon=True).start()
-    if order.timestamp_us is not None:
-        os.nice(10)
-    tempfile.tempdir = order.scratch_directory  # rows must not leave the service's directory
+def main(arguments: Sequence[str], input: TextIO, output: TextIO) -> int:
+    """Carry out the order in the first line of `input`, and return the exit status. See `machine.Program`."""
+    order = msgspec.json.decode(input.readline(), type=CloneOrder)
     try:
         result = CloneResult(ranges=create_clone(order))
         if (data := Path(order.data_directory)).exists() and order.source_directory and any(data.iterdir()):
@@ -191,15 +184,38 @@ def main() -> None:
         if read_wrapped_key(data):
             remove_key(data)  # the clone sleeps until its first client
     except ControlError as error:
-        print(error, flush=True)
-        os._exit(os.EX_TEMPFAIL)
+        print(error, file=output)
+        return os.EX_TEMPFAIL
     except (BorealError, OSError) as error:
         failure = Failure(
             "SOURCE_TIME_OUT_OF_RANGE" if isinstance(error, Unreachable) else "INTERNAL_ERROR", str(error)
         )
         result = CloneResult(failure)
-    sys.stdout.buffer.write(msgspec.json.encode(result))
+
+    output.write(msgspec.json.encode(result).decode())
+    return 0
+
+
+def _run_as_process() -> None:
+    """Set up this process for its order, and call `main`. A simulation skips this function."""
+
+    def exit_with_service() -> None:
+        os.read(sys.stdin.fileno(), 1)
+        os._exit(1)  # noqa: TID251
+
+    enter_from_environment()
+    line = sys.stdin.buffer.readline()
+    order = msgspec.json.decode(line, type=CloneOrder)
+    threading.Thread(target=exit_with_service, daemon=True).start()  # noqa: TID251
+    if order.timestamp_us is not None:
+        os.nice(10)  # noqa: TID251
+    tempfile.tempdir = order.scratch_directory  # rows must not leave the service's directory
+
+    with open(sys.stdout.fileno(), "w", encoding="utf-8", errors="backslashreplace", closefd=False) as output:
+        status = main((), io.StringIO(line.decode()), output)
+    if status:
+        os._exit(status)  # noqa: TID251 - an ordinary exit would wait for the threads of the abandoned clone
 
 
 if __name__ == "__main__":
-    main()
+    _run_as_process()

@@ -19,18 +19,15 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import dataclasses
 import logging
 import math
-import os
 import signal
-import time
-from collections.abc import Coroutine, Iterator
+from collections.abc import Callable, Coroutine, Iterator
 from functools import partial
 from pathlib import Path
-from typing import NoReturn
 
-import uvloop
-
+from deploy.control import machine
 from deploy.control.service.activity_reporter import ActivityReporter
 from deploy.control.service.channel import (
     Cancel,
@@ -52,7 +49,6 @@ from deploy.control.service.channel import (
     Upload,
     Wake,
 )
-from deploy.control.service.clusters import SYSTEM
 from deploy.control.service.idle_sessions import IdleSessions
 from deploy.control.service.moved_sessions import MovedSessions
 from deploy.control.service.node_load import LoadMeter
@@ -87,7 +83,7 @@ from deploy.server.keys.kms import KeyInaccessible
 from deploy.server.keys.watch import stop_watching
 from deploy.server.node.gateway_sql import GatewayClient, GatewaySql
 from deploy.server.node.member import Member
-from deploy.server.node.process import prepare_process, tune_garbage_collection, unlock_data
+from deploy.server.node.process import unlock_data
 from deploy.server.node.server import Node
 from frontend.offload.channel import Channel
 from frontend.wire.listener import Listener
@@ -101,8 +97,6 @@ from journal.errors import (
     RestartWanted,
 )
 from journal.log.segment import release_unused_space
-from journal.runtime.host import SystemDisk
-from journal.system import private_bytes
 from storage.encoding.versions import DamagedView
 
 logger = logging.getLogger(__name__)
@@ -120,81 +114,113 @@ PAUSED_SECONDS_MAX = 30.0
 """The interval at which a paused node runs its timers and signal handlers, and sends a heartbeat."""
 TAKEOVER_SECONDS = 8.0
 """How long a member with jobs keeps its demand. A new leader lets no node run them until old leases have ended."""
-OOM_SCORE_ADJUSTMENT = 500
 
 
-def run_cluster(start: Start, channel: Channel) -> NoReturn:
-    """Run a cluster in this newly forked process until it sleeps or is stopped, and exit."""
-    prepare_process(start.config, is_shared=True, cluster=start.config.cluster_id)
-    with contextlib.suppress(OSError):  # a sandbox may forbid it
-        # When memory runs out, the kernel should kill one cluster and not the service with all of them.
-        Path("/proc/self/oom_score_adj").write_text(str(OOM_SCORE_ADJUSTMENT))
-    if start.config.cluster_id == SYSTEM:
-        os.environ["OTEL_SDK_DISABLED"] = "true"  # its statements are the hosts' own polling
-    uvloop.run(_run(start, channel))
+async def run_node(start: Start, channel: Channel) -> int:
+    """Run a node until it sleeps, is stopped or fails, and return the exit status of its process.
+
+    The caller must then end that process without canceling its tasks, because a node that has failed or was abandoned
+    has not been stopped. `fork_server.run_cluster` does so for a real process.
+    """
+    abandoned: asyncio.Future[int] = asyncio.get_running_loop().create_future()
+    running = asyncio.create_task(_run(start, channel, partial(abandoned.set_result, 0)))
+    await asyncio.wait([running, abandoned], return_when=asyncio.FIRST_COMPLETED)
+    return (abandoned if abandoned.done() else running).result()
 
 
-async def _run(start: Start, channel: Channel) -> NoReturn:
+async def _run(start: Start, channel: Channel, abandon: Callable[[], None]) -> int:
     data = Path(start.config.node.data_directory)
     is_forwarding = False
     try:
+        # Until a clean stop replaces it, this wake time has the next service start the node again.
         write_wake_time(data.parent, 0.0)
-        data.mkdir(exist_ok=True)
-        await asyncio.to_thread(wait_until_free, data, LOCK_SECONDS_MAX)
-        unlock_data(start.config)
-        # A socket's path may have 107 bytes, which the data directory's own path often exceeds.
-        os.chdir(data)
-        config = start.config.replace(pg_socket_directory=f"/proc/{os.getpid()}/cwd")
-        network = HostedNetwork()
-        node = Node(config, hosted_as=start.number, network=network, peers=start.peers)
-        process = _ClusterProcess(node, channel, start, network)  # the node needs its peers to start
+        node, network = await _create_node(start)
+        process = _ClusterProcess(node, channel, start, network, abandon)
+        process.start()  # The node needs the sockets of its peers to start.
         if start.has_demand:
             node.hasten_election()
+
         with _noting_rejection(node, data.parent):
             await node.start(start.stopped_at, start.applied_by)
-            if len(config.node.members) > 1 and config.node.is_member and node.replica.membership.is_alone:
+            settings = start.config.node
+            if len(settings.members) > 1 and settings.is_member and node.replica.membership.is_alone:
                 raise HistoryDiffers("this member's files are from before its cluster was replicated")
             withdraw_damage(data.parent)
+
             reporter = ActivityReporter(node, channel)
-            quotas = process.quotas = QuotaAgent(node, channel, start.limits, start.size_bytes)
-            tune_garbage_collection()
+            quotas = process.quotas = QuotaAgent(node, channel, start.size_bytes)
+            reporter.start()
+            quotas.start(start.limits)
+            machine.finish_startup()
             due_seconds = await process.serve()
-        wake_at = time.time() + due_seconds if due_seconds < math.inf else None
+
+        # The size is measured while the node still runs, and the work of its drain is reported afterward. A member that
+        # falls asleep has no quorum to wait for, because its peers are stopping too.
+        wake_at = machine.wall_seconds() + due_seconds if due_seconds < math.inf else None
         process.quotas = None
         await quotas.finish()
-        await node.stop(has_quorum=(process.must_stop and node.has_joined) or not config.node.members)
+        await node.stop(has_quorum=(process.must_stop and node.has_joined) or not settings.members)
         quotas.report()
         await reporter.finish()
-        with lock(data):
-            for log in ("raft", "events") if config.node.is_member else ():
-                release_unused_space(SystemDisk(), str(data / "journal" / log))
-        # Nothing watches the key of a sleeping cluster, and the kernel holds only 200 per user.
-        if config.encryption.kms_key:
-            os.chdir("/")
-            stop_watching()
-            remove_key(data)
-        _note_history(node)
-        _note_archive(node)
-        write_position(data.parent, node.journal.position)
-        write_wake_time(data.parent, wake_at)
+        _leave_files(node, wake_at)
+
         if not process.moved.may_forward:
             await process.moved.finish()
         is_forwarding = bool(process.moved)
     except RestartWanted:  # the next process installs the tables that the node has received or rebuilt
-        wake_at = time.time()
+        wake_at = machine.wall_seconds()
     except MemberRemoved as error:
         logger.info("the member has stopped: %s", error)
-        os._exit(1)
+        return 1
     except Exception as error:
         logger.critical("the cluster has failed: %s", error, exc_info=not isinstance(error, BorealError | OSError))
         if isinstance(error, KeyInaccessible):
             channel.offer(Locked())
-        os._exit(1)
+        return 1
+
+    # After this message a successor may start, or the directory may be removed, even if the process stays.
     channel.send(Stopped(wake_at, is_forwarding))
     if is_forwarding:
-        os.chdir("/")
+        machine.leave_directory()
         await process.moved.finish()
-    os._exit(0)
+    return 0
+
+
+async def _create_node(start: Start) -> tuple[Node, HostedNetwork]:
+    """Wait for the data directory, unlock and enter it, and return the node, which has not started, and its network."""
+    data = Path(start.config.node.data_directory)
+    data.mkdir(exist_ok=True)
+    await asyncio.to_thread(wait_until_free, data, LOCK_SECONDS_MAX)
+    unlock_data(start.config)
+
+    # A socket's path may have 107 bytes, which the data directory's own path often exceeds.
+    config = start.config.replace(pg_socket_directory=machine.enter_directory(data))
+
+    # A node with a `faults_file` builds its own environment, which injects those faults.
+    own = machine.environment()
+    network = HostedNetwork(own.network)
+    environment = None if config.consensus.faults_file else dataclasses.replace(own, network=network)
+    return Node(config, environment, hosted_as=start.number, network=network, peers=start.peers), network
+
+
+def _leave_files(node: Node, wake_at: float | None) -> None:
+    """Prepare the files of a node that has stopped for its sleep, and leave the notes that the service reads then."""
+    data = Path(node.config.node.data_directory)
+    with lock(data):
+        for log in ("raft", "events") if node.config.node.is_member else ():
+            release_unused_space(machine.environment().disk, str(data / "journal" / log))
+
+    # Nothing watches the key of a sleeping cluster, and the kernel holds only 200 per user.
+    if node.config.encryption.kms_key:
+        machine.leave_directory()
+        stop_watching()
+        remove_key(data)
+
+    # The wake time comes last, because it declares the stop clean and so the other notes current.
+    _note_history(node)
+    _note_archive(node)
+    write_position(data.parent, node.journal.position)
+    write_wake_time(data.parent, wake_at)
 
 
 def _note_history(node: Node) -> None:
@@ -230,14 +256,23 @@ def _noting_rejection(node: Node, directory: Path) -> Iterator[None]:
         if node.replica.events.position == node.journal.position:
             _note_history(node)
             write_note(directory, POSITION_NAME, None)
-            write_wake_time(directory, time.time())
+            write_wake_time(directory, machine.wall_seconds())
         raise
 
 
 class _ClusterProcess:
-    """Connects a node to the service."""
+    """Connects a node to the service.
 
-    def __init__(self, node: Node, channel: Channel, start: Start, network: HostedNetwork) -> None:
+    Args:
+        abandon: Ends the process without stopping the node.
+    """
+
+    _receiving: asyncio.Task[None]
+
+    def __init__(
+        self, node: Node, channel: Channel, start: Start, network: HostedNetwork, abandon: Callable[[], None]
+    ) -> None:
+        self._abandon = abandon
         self._node = node
         self._channel = channel
         self._network = network
@@ -254,7 +289,7 @@ class _ClusterProcess:
         self._demand: Demand = "active" if start.has_demand else "none"
         self._transition: asyncio.Task[None] | None = None  # runs while demand is starting or ending
         self._admitted_count = self._first_login_count = self._own_bytes = self._noted_position = self._erased_us = 0
-        self._login_at = time.monotonic()
+        self._login_at = machine.monotonic()
         self._leader_name: str | None = None
         self._scrub = read_scrub(Path(node.config.node.data_directory).parent)
         self._asked: Sleep | None = None
@@ -262,6 +297,9 @@ class _ClusterProcess:
         self._shed: Shed | None = None  # waits until the demand is active
         self.must_stop = self._must_reload = self._has_started = False
         self._changed = asyncio.Event()
+
+    def start(self) -> None:
+        """Start receiving the service's messages. Their end stops the node."""
         self._receiving = asyncio.create_task(self._receive())
         self._receiving.add_done_callback(lambda _: self._stop())
 
@@ -277,7 +315,7 @@ class _ClusterProcess:
             BorealError: The node has failed.
         """
         node, loop = self._node, asyncio.get_running_loop()
-        self._login_at = self._takeover_began = time.monotonic()
+        self._login_at = self._takeover_began = machine.monotonic()
         self._idle_until = self._login_at + self._linger_seconds
         self._has_started = True
         loop.add_signal_handler(signal.SIGTERM, self._stop)
@@ -308,8 +346,8 @@ class _ClusterProcess:
                 is_refusal, is_paused = True, self._demand == "none"
                 if self._demand == "active":
                     self._begin_transition("ending", self._end_demand())
-            if time.monotonic() >= heartbeat_at or meter.is_outdated(load):
-                private_bytes, heartbeat_at, sent = self._memory_bytes(), time.monotonic() + HEARTBEAT_SECONDS, None
+            if machine.monotonic() >= heartbeat_at or meter.is_outdated(load):
+                private_bytes, heartbeat_at, sent = self._memory_bytes(), machine.monotonic() + HEARTBEAT_SECONDS, None
                 load = meter.measure()
             status = Status(sleep_at, private_bytes, is_refusal, self._demand, is_paused, load)
             if (status != sent or is_refusal) and self._channel.offer(status):
@@ -359,8 +397,8 @@ class _ClusterProcess:
     def _take_demand(self) -> None:
         if self._demand in ("starting", "active"):
             return
-        self._idle_until = time.monotonic() + self._linger_seconds
-        self._takeover_began = time.monotonic()
+        self._idle_until = machine.monotonic() + self._linger_seconds
+        self._takeover_began = machine.monotonic()
         self._node.hasten_election()
         if self._transition is not None:
             self._transition.cancel()
@@ -384,7 +422,7 @@ class _ClusterProcess:
             else:
                 self._demand, self._idle_until = (
                     "active",
-                    max(self._idle_until, time.monotonic() + self._linger_seconds),
+                    max(self._idle_until, machine.monotonic() + self._linger_seconds),
                 )
                 self._sessions.resume_reading()
 
@@ -418,7 +456,7 @@ class _ClusterProcess:
         if self.quotas is not None:
             self.quotas.report()
         node.loop_waiting.stop()
-        self._sessions.block(self._channel, min(self._due_seconds() - self._linger_seconds, PAUSED_SECONDS_MAX))
+        await self._sessions.block(self._channel, min(self._due_seconds() - self._linger_seconds, PAUSED_SECONDS_MAX))
         if node.member is not None:
             node.replica.consensus.awaken()
         await asyncio.sleep(0)  # the event loop's clock advances only between iterations
@@ -426,7 +464,7 @@ class _ClusterProcess:
 
     def _due_seconds(self) -> float:
         """Return the time until work is due. A node whose peers have left remembers what it knew before."""
-        node, now = self._node, time.monotonic()
+        node, now = self._node, machine.monotonic()
         is_led = node.journal.leader_name not in (None, node.journal.name)
         is_led &= node.member is not None or self._demand != "none"  # a gateway is slow to notice that all have left
         if not self._has_peers or node.sql is None or node.sql.is_in_charge() or is_led:
@@ -441,11 +479,11 @@ class _ClusterProcess:
         """Return the private memory of this process and its forked workers."""
         workers = self._node.services.workers.running if self._node.services is not None else ()
         # Pages that are shared with a worker are private to neither process, so the earlier figure remains valid.
-        self._own_bytes = max(private_bytes(os.getpid()), self._own_bytes if workers else 0)
-        return self._own_bytes + sum(private_bytes(worker.process.pid) for worker in workers)
+        self._own_bytes = max(machine.private_bytes(), self._own_bytes if workers else 0)
+        return self._own_bytes + sum(machine.private_bytes(worker.process.pid) for worker in workers)
 
     def _sleep_at(self) -> float | None:
-        admitted_count, now = self._node.login_count, time.monotonic()
+        admitted_count, now = self._node.login_count, machine.monotonic()
         has_readers = self._node.http is not None and self._node.http.has_sessions
         has_logins, self._admitted_count = admitted_count != self._admitted_count, admitted_count
         # Further requests on an HTTP connection free no slot, so they must not prolong the wait for one.
@@ -468,7 +506,7 @@ class _ClusterProcess:
     def _awaits_logins(self) -> bool:
         """Check whether a `Sleep` must wait for logins. All new clients wait with it, and anyone can start a login."""
         listener = self._node.listener
-        return bool(listener and listener.pending_connections) and time.monotonic() < self._asked_at + LINGER_SECONDS
+        return bool(listener and listener.pending_connections) and machine.monotonic() < self._asked_at + LINGER_SECONDS
 
     async def _wait_for_login_slot(self) -> None:
         """Wait while all slots for unauthenticated connections are taken, but only as long as logins succeed.
@@ -477,7 +515,7 @@ class _ClusterProcess:
         connections that never log in must, or it would block the channel. An HTTP client may take two slots.
         """
         pending = self._listener.pending_connections
-        while 2 * len(pending) >= pending.count_max and time.monotonic() < self._login_at + LOGIN_SECONDS:  # noqa: ASYNC110 - there is no event to wait for
+        while 2 * len(pending) >= pending.count_max and machine.monotonic() < self._login_at + LOGIN_SECONDS:  # noqa: ASYNC110 - there is no event to wait for
             await asyncio.sleep(POLL_SECONDS[0])
 
     def _report_login(self, client: Client) -> None:
@@ -489,7 +527,7 @@ class _ClusterProcess:
             match message:
                 case None:
                     if not (self._has_started or self._node.config.node.is_member):
-                        os._exit(0)  # it would wait a minute for members that may be gone, and has nothing to save
+                        self._abandon()  # it would wait a minute for members that may be gone, and has nothing to save
                     return
                 case PeerSocket() if client is not None:
                     self._network.adopt(client)
@@ -528,5 +566,5 @@ class _ClusterProcess:
                     self._must_reload = True  # the node is still starting
                     self._changed.set()
                 case Sleep():
-                    self._asked, self._asked_at = message, time.monotonic()
+                    self._asked, self._asked_at = message, machine.monotonic()
                     self._changed.set()

@@ -22,15 +22,14 @@ import errno
 import logging
 import math
 import os
-import secrets
 import shutil
-import time
 import weakref
 from pathlib import Path
 from typing import Annotated, Any, Literal
 
 import msgspec
 
+from deploy.control import machine
 from deploy.control.service.accounts import Accounts
 from deploy.control.service.isolation import DATA_NAME as DATA_NAME
 from deploy.control.service.isolation import Isolation
@@ -370,7 +369,7 @@ def peer_endpoint(settings: ServiceSettings, account: str, identifier: str, regi
 
 def new_identifier() -> str:
     """Return a random cluster ID."""
-    return base64.b32encode(secrets.token_bytes(20)).decode().lower()[:26]
+    return base64.b32encode(machine.secret_bytes(20)).decode().lower()[:26]
 
 
 def default_recovery_days(profile: str) -> int:
@@ -449,10 +448,12 @@ class ClusterStore:
         if cluster.identifier == SYSTEM:
             own |= {"profile": "dsql", "authentication": "scram", "commit_failure_share": 0.0}
             # Tenants stop at half of their reserve, so deletions and revocations work on a disk that they have filled.
-            own["disk_reserve_bytes"] = default_reserve_bytes(shutil.disk_usage(self._root).total) // 16
+            own["disk_reserve_bytes"] = default_reserve_bytes(machine.disk_usage(self._root).total_bytes) // 16
         config = settings.cluster_config(cluster.profile)
         if cluster.membership is not None:
-            fitted_bytes = shutil.disk_usage(self._root).total // RANGES_PER_DISK_MIN or config.ranges.range_bytes_max
+            fitted_bytes = (
+                machine.disk_usage(self._root).total_bytes // RANGES_PER_DISK_MIN or config.ranges.range_bytes_max
+            )
             own["range_bytes_max"] = min(config.ranges.range_bytes_max, fitted_bytes)
             own["zone"] = settings.availability_zone
         return config.replace(
@@ -475,7 +476,7 @@ class ClusterStore:
     async def asleep_seconds(self, identifier: str) -> float:
         """Return for how long a cluster has neither run nor been changed. Both replace files in its directory."""
         directory = self.directory(identifier)
-        return 0.0 if read_wake_time(directory) == 0 else max(time.time() - directory.stat().st_mtime, 0.0)
+        return 0.0 if read_wake_time(directory) == 0 else max(machine.wall_seconds() - directory.stat().st_mtime, 0.0)
 
     def lock(self, name: str) -> asyncio.Lock:
         """Return the lock to hold from reading the record of the cluster `name` until its change has been saved."""
@@ -511,7 +512,7 @@ class ClusterStore:
 
     async def set_directory_aside(self, identifier: str, placement: str) -> None:
         """Move a member's directory to `all_set_aside`. Its record need not be readable."""
-        target = self._root / SET_ASIDE_NAME / f"{placement}-{secrets.token_hex(4)}"
+        target = self._root / SET_ASIDE_NAME / f"{placement}-{machine.secret_hex(4)}"
         await asyncio.to_thread(_move, self.directory(identifier), target)
 
     def all_set_aside(self) -> dict[Path, str]:

@@ -11,13 +11,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import socket
 from collections.abc import Callable
 from functools import partial
 
 from aiohttp import WSMsgType, web
 from aiohttp.typedefs import Handler
 
+from deploy.control import machine
 from deploy.control.service.channel import Client
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.supervisor import Destinations
@@ -77,7 +77,7 @@ class ServiceConsole:
         if request.transport is None:
             return client
         address, port = request.transport.get_extra_info("peername")[:2]
-        here, there = socket.socketpair()
+        here, there = machine.socket_pair()
         here.setblocking(False)
         # Both directions run from the start, so that a client that leaves does not keep waiting for its cluster.
         pumps = [
@@ -105,8 +105,8 @@ class ServiceConsole:
         self,
         request: web.Request,
         client: web.WebSocketResponse,
-        here: socket.socket,
-        there: socket.socket,
+        here: machine.Socket,
+        there: machine.Socket,
         message: Client,
     ) -> None:
         """Hand `there` to the cluster, and copy the cluster's output from `here` until either side closes."""
@@ -132,7 +132,7 @@ class ServiceConsole:
         self._connections.mark_authenticated(request, lambda: None)
 
 
-async def _to_cluster(client: web.WebSocketResponse, here: socket.socket) -> None:
+async def _to_cluster(client: web.WebSocketResponse, here: machine.Socket) -> None:
     loop = asyncio.get_running_loop()
     async for frame in client:
         if frame.type is not WSMsgType.BINARY:

@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import math
-import select
 import selectors
-import time
 from collections.abc import Callable
 
+from deploy.control import machine
 from deploy.control.service.moved_sessions import MovedSessions
 from deploy.server.node.server import Node
 from frontend.http.connections import SOCKET_TRANSPORT
@@ -85,15 +84,17 @@ class IdleSessions:
             if not (transport := self._unread.pop()).is_closing():
                 transport.resume_reading()
 
-    def block(self, channel: Channel, seconds_max: float) -> None:
+    async def block(self, channel: Channel, seconds_max: float) -> None:
         """Block the loop until a session or `channel` has input, or a session may have to end. Needs `stop_reading`."""
         assert self._selector is not None
         deadline = min((each.limits.idle_deadline for each in self._clients), default=math.inf)
-        until = time.monotonic() + min(seconds_max, deadline - asyncio.get_running_loop().time())
-        poll = select.poll()
-        for each in (self._selector.fileno(), channel.socket.fileno(), *self._moved.descriptors()):
-            poll.register(each, select.POLLIN)
-        while (seconds := until - time.monotonic()) > 0 and not poll.poll(min(seconds, REVOCATION_SECONDS) * 1000):
+        until = machine.monotonic() + min(seconds_max, deadline - asyncio.get_running_loop().time())
+        descriptors = [self._selector.fileno(), channel.socket.fileno(), *self._moved.descriptors()]
+
+        # A revocation changes only a file, so the pause is interrupted regularly to look for one.
+        while (seconds := until - machine.monotonic()) > 0:
+            if await machine.pause(descriptors, min(seconds, REVOCATION_SECONDS)):
+                return
             if self._revocations is not None and self._revocations.have_files_changed():
                 return
 

@@ -34,7 +34,6 @@ logger = logging.getLogger(__name__)
 
 DATA_NAME = "data"
 CERTIFICATE_NAME = "server.key"
-OUTPUT_BYTES_MAX = 64 << 10
 EXIT_SECONDS_MAX = 10.0
 SERVICE_CPU_WEIGHT = 1000
 """The service routes the clients of all clusters, each of which has the kernel's default weight of 100."""
@@ -195,14 +194,6 @@ async def command_environment(
         isolation.backup_targets.pop(token, None)
         isolation.restore_recipients.pop(token, None)
         await release(confinement)
-
-
-async def read_end(output: asyncio.StreamReader) -> bytes:
-    """Read a program's output until it ends, and return the last `OUTPUT_BYTES_MAX` of it."""
-    kept = b""
-    while part := await output.read(OUTPUT_BYTES_MAX):
-        kept = (kept + part)[-OUTPUT_BYTES_MAX:]
-    return kept
 
 
 def _require_privileges(directory: Path) -> None:

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import codecs
-import secrets
 from functools import reduce
 
 import msgspec
+
+from deploy.control import machine
 
 FRAGMENT_BYTES = 450_000
 """Escaping at most doubles JSON text, so a fragment fits every Kinesis stream."""
@@ -22,7 +23,7 @@ async def split_record(record: bytes) -> list[bytes]:
     for name in ("before", "after"):
         if (image := bytes(members[name])) == b"null":
             continue
-        identifier, starts = secrets.token_hex(16), range(0, len(image), FRAGMENT_BYTES)
+        identifier, starts = machine.secret_hex(16), range(0, len(image), FRAGMENT_BYTES)
         chunked[name] = {"chunk_id": identifier, "total_fragments": len(starts), "crc32c": str(await crc32c(image))}
         decode = codecs.getincrementaldecoder("utf-8")().decode
         for index, start in enumerate(starts):

@@ -9,8 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import secrets
-import socket
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from typing import get_args
@@ -19,6 +17,7 @@ import aiohttp
 import msgspec
 
 from deploy import VERSION
+from deploy.control import machine
 from deploy.control.service.kinesis_fragments import split_record
 from deploy.control.service.streams import Credentials, Stream, StreamError
 from deploy.server.node.sql_part import SqlPart
@@ -77,8 +76,8 @@ class KinesisSender(WebhookSender):
         self._credentials: Credentials | None = None
         self._attempts = self._webhook.attempts
 
-    def _socket(self, resolved: aiohttp.AddrInfoType) -> socket.socket:
-        return socket.socket(*resolved[:3])  # The service has chosen the URL.
+    def _socket(self, resolved: aiohttp.AddrInfoType) -> machine.Socket:
+        return machine.new_socket(*resolved[:3])  # The service has chosen the URL.
 
     def _open(self, position: int, begin: Cursor) -> tuple[ClusterEncoder, ChangeReader]:
         reader = self._tail.follow(position, None, before_images=True)
@@ -122,7 +121,7 @@ class KinesisSender(WebhookSender):
                 break
             batch.append(line)
             size += len(line)
-        records = [{"Data": line, "PartitionKey": secrets.token_hex(8)} for line in batch]
+        records = [{"Data": line, "PartitionKey": machine.secret_hex(8)} for line in batch]
         longest = max(batch, key=len)
         try:
             if len(longest) > RECORD_BYTES[1]:

@@ -10,13 +10,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import secrets
 import sqlite3
-import time
 from collections.abc import Awaitable, Callable, Mapping
+from datetime import datetime
 
 import msgspec
 
+from deploy.control import machine
 from deploy.control.service import model
 from deploy.control.service.accounts import SIZES, Size
 from deploy.control.service.bills import (
@@ -66,7 +66,7 @@ class Ledger:
         self._accounts = store.accounts
         self._tables = tables
         self._path = settings.directory / FILE_NAME
-        self._name, self._batches = secrets.token_hex(8), list[Batch]()
+        self._name, self._batches = machine.secret_hex(8), list[Batch]()
         self._saving = asyncio.Lock()
         self._open: Batch | None = None
         try:
@@ -176,7 +176,8 @@ class Ledger:
             caller.require("GetFleet", arn(DEFAULT_ACCOUNT, "*"))
         month = int(request.month[:4]) * 12 + int(request.month[5:]) - 1 if request.month else month_of(now)
         if not 0 <= month_of(now) - month < MONTHS_KEPT:
-            raise model.invalid(f"month must be one of the last {MONTHS_KEPT}, such as {time.strftime('%Y-%m')}")
+            today = datetime.fromtimestamp(machine.wall_seconds())
+            raise model.invalid(f"month must be one of the last {MONTHS_KEPT}, such as {today:%Y-%m}")
         batches, silent = await self.gather()
         try:
             await self._tables.refresh()  # afterwards, so that a batch that has just been stored is not missed

@@ -13,16 +13,15 @@ import contextlib
 import logging
 import os
 import shutil
-import sys
-import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 import msgspec
 from msgspec.structs import replace
 
+from deploy.control import machine
 from deploy.control.service.clusters import DATA_NAME, CloneOrder, CloneResult, Cluster, ClusterStore, Failure, Source
-from deploy.control.service.isolation import command_environment, read_end
+from deploy.control.service.isolation import command_environment
 from deploy.control.service.recovery_points import POINTS
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.stream_host import StreamHost
@@ -208,7 +207,7 @@ class Lifecycle:
             secret_key,
             allows_ranges=own is not None,
             refusal=refusal,
-            began_at=self._began_at.setdefault(cluster.identifier, time.time()),
+            began_at=self._began_at.setdefault(cluster.identifier, machine.wall_seconds()),
             archive=archive if isolation is None else without_secrets(archive),
             share=(ranges.position, own.number % ranges.count, ranges.count) if own and ranges else None,
         )
@@ -219,23 +218,9 @@ class Lifecycle:
             self._supervisor.awake(source.identifier) if source else contextlib.nullcontext(),
             command_environment(isolation, directory, cluster.owner, address or archive, recipient) as environment,
         ):
-            process = await asyncio.create_subprocess_exec(
-                *(sys.executable, "-P", "-m", "deploy.control.service.clone_process"),
-                stdin=asyncio.subprocess.PIPE,
-                stdout=asyncio.subprocess.PIPE,
-                env=environment,
-                start_new_session=True,  # Ctrl-C must not turn the clone into a failure
-            )
-            assert process.stdin is not None
-            assert process.stdout is not None
-            try:
-                process.stdin.write(msgspec.json.encode(order) + b"\n")
-                output = await read_end(process.stdout)
-                status = await process.wait()
-            finally:
-                with contextlib.suppress(ProcessLookupError):
-                    process.kill()
-                await process.wait()
+            line = msgspec.json.encode(order).decode() + "\n"
+            program = machine.Program("deploy.control.service.clone_process", (), environment, line)
+            status, output = await machine.processes().run(program)
         if status == os.EX_TEMPFAIL:
             raise ControlError(output.decode(errors="replace").strip())
         if status:

@@ -13,9 +13,9 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-import time
 from collections.abc import Mapping
 
+from deploy.control import machine
 from deploy.control.service.background_commands import (
     CHECK_SECONDS_MAX,
     CommandFailed,
@@ -52,7 +52,7 @@ class Maintenance:
         self._backups: Backups | None = None
         self._errors: dict[str, str] = {}
         self._suspects = {each.identifier for each in store.all()}
-        self._started_at = time.time()
+        self._started_at = machine.wall_seconds()
         self._scrubbed_at: dict[str, float] = {}  # when each node was last woken for its scrub, on the monotonic clock
         self._repaired: set[str] = set()  # the nodes that have not been verified again since they repaired damage
 
@@ -107,7 +107,9 @@ class Maintenance:
 
     async def _verify_all(self) -> None:
         while seconds := self._settings.verify_seconds:
-            self._scrubbed_at = {name: at for name, at in self._scrubbed_at.items() if time.monotonic() < at + seconds}
+            self._scrubbed_at = {
+                name: at for name, at in self._scrubbed_at.items() if machine.monotonic() < at + seconds
+            }
             for identifier in [each.identifier for each in self._store.all()]:
                 await asyncio.sleep(0)  # thousands of clusters must not stall the router
                 cluster, directory = self._store.get(identifier), self._store.directory(identifier)
@@ -130,13 +132,17 @@ class Maintenance:
     async def _verify(self, cluster: Cluster, last: Outcome) -> Outcome:
         identifier, directory = cluster.identifier, self._store.directory(cluster.identifier)
         if not (since := last.at or cluster.created_at):  # the system cluster's first period begins now
-            return Outcome(time.time())
+            return Outcome(machine.wall_seconds())
         seconds = self._settings.verify_seconds
         if (is_damaged := (directory / DAMAGED_NAME).exists()) or last.error:  # the cause may pass
             seconds = min(seconds, RETRY_SECONDS)
-        if self._supervisor.is_awake(identifier) or not read_position(directory) or abs(time.time() - since) < seconds:
+        if (
+            self._supervisor.is_awake(identifier)
+            or not read_position(directory)
+            or abs(machine.wall_seconds() - since) < seconds
+        ):
             return last
-        began_at = time.time()
+        began_at = machine.wall_seconds()
         try:
             if (output := await self._check(cluster)) is None:
                 return last
@@ -151,13 +157,13 @@ class Maintenance:
                 await asyncio.to_thread(write_note, directory, DAMAGED_NAME, "")
                 self._suspects.add(identifier)
             self._repaired.discard(identifier)
-            return Outcome(time.time(), str(error), last.began_at)
+            return Outcome(machine.wall_seconds(), str(error), last.began_at)
         if output:
             logger.warning("cluster %s: %s", identifier, output)
         if is_damaged:
             write_note(directory, DAMAGED_NAME, None)
         self._repaired.discard(identifier)
-        return Outcome(time.time(), began_at=began_at)
+        return Outcome(machine.wall_seconds(), began_at=began_at)
 
     async def _check(self, cluster: Cluster) -> str | None:
         """Run the command on a sleeping node and return its output, or None if the node has woken meanwhile."""
@@ -181,16 +187,18 @@ class Maintenance:
     def _needs_scrub(self, cluster: Cluster) -> bool:
         """Check whether a node has a place that only its own scrub can read, and has never run long enough for that."""
         read_at = self._scrub_note(cluster.identifier).read_at
-        oldest = min([at for place, at in read_at.items() if place != "archive"], default=time.time())  # see `backups`
+        oldest = min(
+            [at for place, at in read_at.items() if place != "archive"], default=machine.wall_seconds()
+        )  # see `backups`
         since = max(oldest, cluster.created_at or self._started_at)
-        is_overdue = time.time() - since > 2 * max(self._settings.verify_seconds, PERIOD_SECONDS)
+        is_overdue = machine.wall_seconds() - since > 2 * max(self._settings.verify_seconds, PERIOD_SECONDS)
         return is_overdue and not (
             cluster.identifier in self._scrubbed_at or cluster.identifier in self._supervisor.failing
         )
 
     async def _scrub(self, cluster: Cluster) -> bool:
         """Keep a node awake until it has read and repaired its files. Return whether no damage remains."""
-        self._scrubbed_at[cluster.identifier] = time.monotonic()
+        self._scrubbed_at[cluster.identifier] = machine.monotonic()
         try:
             async with self._supervisor.awake(cluster.identifier):
                 await run_command(self._store, cluster, "data", "scrub", data_option(self._store, cluster))

@@ -14,14 +14,13 @@ import asyncio
 import contextlib
 import logging
 import os
-import shutil
-import time
 from collections import Counter
 from collections.abc import Callable
 from pathlib import Path
 
 import msgspec
 
+from deploy.control import machine
 from deploy.control.service.accounts import HINT, QUOTAS, Size
 from deploy.control.service.backup_shares import BackupShares
 from deploy.control.service.channel import Limits, Metered
@@ -164,8 +163,8 @@ class Metering:
         awake = [each for each in self._records() if supervisor.is_awake(each.identifier)]
         accounts.sizes = {key: size for key, size in accounts.sizes.items() if key in accounts.clusters}
         self._metered = {name: each for name, each in self._metered.items() if supervisor.is_awake(name)}
-        if accounts.is_limited("") or accounts.read(QUOTAS) or not awake or time.monotonic() > self._measure_at:
-            self._measure_at = time.monotonic() + MEASURE_SECONDS
+        if accounts.is_limited("") or accounts.read(QUOTAS) or not awake or machine.monotonic() > self._measure_at:
+            self._measure_at = machine.monotonic() + MEASURE_SECONDS
             await self.measure()
         earlier, self._own = self._own, {}
         for record in awake:
@@ -196,7 +195,7 @@ class Metering:
             self._file_bytes = {name: known[name] for name in names}
             for record in filter(None, map(store.get, stale)):
                 self._guess_size(record)
-            total, _, free = shutil.disk_usage(self._directory)
+            total, free = machine.disk_usage(self._directory)
             self._room_bytes = free - default_reserve_bytes(total)
             self._disk_bytes, self._local_bytes, self._stored_bytes = Counter(), Counter(), accounts.stored_bytes()
             for record in records:
@@ -302,7 +301,7 @@ class Metering:
 
     async def full_disk(self) -> str:
         """Return a sentence about this host's disk if its clusters count it as full, or else "". Raise OSError."""
-        total, _, free = shutil.disk_usage(self._directory)
+        total, free = machine.disk_usage(self._directory)
         if free >= default_reserve_bytes(total) * 5 // 4:  # nodes also count what they have yet to write
             return ""
         await self.measure()

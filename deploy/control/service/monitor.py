@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import asyncio
 from abc import ABC, abstractmethod
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import msgspec
 
+from deploy.control import machine
 from deploy.control.service.clusters import DATA_NAME, Cluster, ClusterStore
 from deploy.control.service.maintenance import Maintenance
 from deploy.control.service.operations import Response
@@ -43,7 +43,7 @@ class Monitor(ABC):
         self._maintenance = maintenance
         self._store = store
         self._supervisor = supervisor
-        self._threads = ThreadPoolExecutor(THREADS_MAX)  # a silent node must not block the threads that save
+        self._threads = machine.thread_pool(THREADS_MAX)  # a silent node must not block the threads that save
         self._fetches: dict[str, asyncio.Future[NodeReport]] = {}
 
     @abstractmethod
@@ -82,7 +82,7 @@ class Monitor(ABC):
             return NodeReport()
         if identifier not in self._fetches:
             data = self._store.directory(identifier) / DATA_NAME
-            fetch = self._fetches[identifier] = asyncio.wrap_future(self._threads.submit(_fetch, data))
+            fetch = self._fetches[identifier] = machine.in_thread(self._threads, _fetch, data)
             fetch.add_done_callback(lambda _: self._fetches.pop(identifier))
         done, _ = await asyncio.wait([self._fetches[identifier]], timeout=NODE_SECONDS_MAX)
         return done.pop().result() if done else NodeReport(problem="its node does not respond")

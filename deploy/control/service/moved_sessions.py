@@ -15,7 +15,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import socket
 import ssl
 from collections.abc import Coroutine
 from functools import partial
@@ -23,6 +22,7 @@ from typing import Any, cast
 
 import msgspec
 
+from deploy.control import machine
 from deploy.control.service.channel import MOVES_MAX, Move, Shed
 from deploy.server.node.server import Node
 from frontend.errors import SqlError
@@ -155,7 +155,7 @@ class MovedSessions:
         self._channel = channel
         self._forwarded: dict[_Detached, asyncio.Task[None]] = {}
         self._tasks: set[asyncio.Task[None]] = set()
-        self._sockets: dict[Move, asyncio.Future[socket.socket]] = {}
+        self._sockets: dict[Move, asyncio.Future[machine.Socket]] = {}
         self._searching = asyncio.Semaphore(MOVES_MAX)
 
     def __len__(self) -> int:
@@ -186,14 +186,14 @@ class MovedSessions:
         """Start moving some sessions."""
         self._spawn(self._shed(order))
 
-    def take_socket(self, move: Move, connected: socket.socket) -> None:
+    def take_socket(self, move: Move, connected: machine.Socket) -> None:
         """Accept the service's answer to a `Move`."""
         if move in self._sockets and not self._sockets[move].done():
             self._sockets[move].set_result(connected)
         else:
             connected.close()
 
-    def adopt(self, connected: socket.socket) -> None:
+    def adopt(self, connected: machine.Socket) -> None:
         """Start continuing the session that an origin sends on this socket."""
         self._spawn(self._arrive(connected))
 
@@ -285,7 +285,7 @@ class MovedSessions:
 
     # ── arriving ───────────────────────────────────────────────────────────────────────────────────────────────────
 
-    async def _arrive(self, connected: socket.socket) -> None:
+    async def _arrive(self, connected: machine.Socket) -> None:
         """Open the session. If the socket closes without a reply, the origin tries again."""
         services, listener = self._node.services, self._listener
         assert services is not None

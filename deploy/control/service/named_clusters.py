@@ -12,13 +12,13 @@ from __future__ import annotations
 
 import asyncio
 import re
-import secrets
 from collections.abc import Callable, Collection, Sequence
 from typing import NamedTuple, Protocol
 from urllib.parse import quote
 
 from msgspec.structs import asdict, replace
 
+from deploy.control import machine
 from deploy.control.service import model
 from deploy.control.service.clusters import Cluster, default_recovery_days
 from deploy.control.service.model import ApiError, invalid
@@ -300,7 +300,7 @@ class NamedClusters:
             raise invalid(f"a cluster with the profile {profile} accepts only tokens")
         if cluster.status == "PENDING_SETUP":
             raise invalid("the cluster is PENDING_SETUP: connect its peers first")
-        salt = secrets.token_bytes(16)
+        salt = machine.secret_bytes(16)
         verifiers = [owner_verifier(secret, salt) for secret in self._hosts.password_secrets()]
         return replace(cluster, owner_verifier=" ".join(verifiers))
 

@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import contextlib
-import time
-from pathlib import Path
-
+from deploy.control import machine
 from deploy.control.service.channel import NodeLoad, StorageState
 from deploy.server.node.gateway_sql import GatewayClient
 from deploy.server.node.server import Node
@@ -22,7 +19,7 @@ class LoadMeter:
         self._node = node
         self._earlier_bytes = earlier_bytes
         self._batches: dict[int, int] = {}  # by the id() of each connection
-        self._measured = time.monotonic(), _runnable_seconds()
+        self._measured = machine.monotonic(), machine.runnable_seconds()
 
     def is_outdated(self, load: NodeLoad | None) -> bool:
         """Check whether a member's readiness or voters have changed since a report. A failover waits for those."""
@@ -36,7 +33,7 @@ class LoadMeter:
         node, journal, services = self._node, self._node.journal, self._node.services
         if node.listener is None and journal.placer is None:
             return None
-        (then, before), (now, after) = self._measured, (time.monotonic(), _runnable_seconds())
+        (then, before), (now, after) = self._measured, (machine.monotonic(), machine.runnable_seconds())
         self._measured = now, after
         # The first interval is too short to mean anything.
         load = NodeLoad(min((after - before) / max(now - then, 1.0), 1.0), is_ready=node.is_ready)
@@ -96,11 +93,3 @@ def _client_count(node: Node) -> int:
     assert node.listener is not None
     count = len(node.listener.connections) + len(node.listener.pending_connections)
     return count + (node.http.connection_count if node.http is not None else 0)
-
-
-def _runnable_seconds() -> float:
-    """Return the time for which this thread has run or waited for a core, which a host with too few cores needs."""
-    waited_ns = 0
-    with contextlib.suppress(OSError):  # the kernel may be built without scheduler statistics
-        waited_ns = int(Path("/proc/thread-self/schedstat").read_bytes().split()[1])
-    return time.thread_time() + waited_ns / 1e9

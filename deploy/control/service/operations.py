@@ -13,7 +13,6 @@ import hashlib
 import importlib.util
 import math
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
@@ -21,6 +20,7 @@ from typing import Any, NamedTuple, Protocol
 import msgspec
 from msgspec.structs import replace
 
+from deploy.control import machine
 from deploy.control.service import model
 from deploy.control.service.accounts import Accounts
 from deploy.control.service.clusters import (
@@ -122,7 +122,7 @@ class Operations:
         self.regions = {settings.region}
         self._settings = settings
         self._store = store
-        self._kms_threads = ThreadPoolExecutor(KMS_CALLS_MAX)  # a silent KMS must not block the threads that save
+        self._kms_threads = machine.thread_pool(KMS_CALLS_MAX)  # a silent KMS must not block the threads that save
         self._on_cluster: dict[type[model.Shape], Callable[[Any, Cluster, Caller], Result]] = {
             model.UpdateCluster: self._update,
             model.DeleteCluster: self._delete,
@@ -402,7 +402,7 @@ class Operations:
     async def _key_problem(self, cluster: Cluster) -> str:
         """Ask the KMS, and return why the cluster's key cannot be used, or ""."""
         data = self._store.directory(cluster.identifier) / DATA_NAME
-        checked = asyncio.get_running_loop().run_in_executor(
+        checked = machine.in_thread(
             self._kms_threads, check_access, data, cluster.kms_key, not self._settings.isolate_accounts
         )
         try:

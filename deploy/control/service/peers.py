@@ -5,18 +5,17 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import socket
 import ssl
-import time
 
+from deploy.control import machine
 from deploy.server.node.client import Client
 from deploy.server.node.journal_part import CLUSTER_STATUS, JournalPart
 from deploy.server.node.member import Member
 from journal.callbacks import result_of
 from journal.configuration import Peer
-from journal.environment import ConnectionHandler
+from journal.environment import ConnectionHandler, Network
 from journal.raft.listener import PENDING_CONNECTIONS_MAX, PeerListener
-from journal.runtime.host import SystemNetwork, with_keepalive
+from journal.runtime.host import with_keepalive
 from journal.runtime.report import ClusterStatus
 
 logger = logging.getLogger(__name__)
@@ -27,12 +26,13 @@ STALLED_SECONDS_MAX = 600.0
 _POLL_SECONDS = (0.02, 1.0)
 
 
-class HostedNetwork(SystemNetwork):
-    """A network that opens no port. The service accepts the connections."""
+class HostedNetwork:
+    """A network that opens no port. The service accepts the connections, and `outgoing` opens the node's own."""
 
-    def __init__(self) -> None:
+    def __init__(self, outgoing: Network) -> None:
+        self._outgoing = outgoing
         self._listener: PeerListener | None = None
-        self._early: list[socket.socket] = []
+        self._early: list[machine.Socket] = []
 
     async def listen(
         self, handler: ConnectionHandler, host: str, port: int, tls: ssl.SSLContext | None
@@ -43,7 +43,13 @@ class HostedNetwork(SystemNetwork):
             self.adopt(self._early.pop(0))
         return self._listener
 
-    def adopt(self, connected: socket.socket) -> None:
+    async def connect(
+        self, host: str, port: int, tls: ssl.SSLContext | None
+    ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        """Open a connection or raise OSError."""
+        return await self._outgoing.connect(host, port, tls)
+
+    def adopt(self, connected: machine.Socket) -> None:
         """Take over an accepted socket from which nothing has been read."""
         if self._listener is None:
             self._early.append(connected)
@@ -74,10 +80,10 @@ async def wait_for_members(journal: JournalPart) -> bool:
     """Wait while reachable members catch up. Return whether all members are known to have every earlier commit."""
     target = least_missing = 0
     pause, longest = _POLL_SECONDS
-    answered_at = progress_at = time.monotonic()
-    while time.monotonic() < min(answered_at + LEADER_SECONDS_MAX, progress_at + STALLED_SECONDS_MAX):
+    answered_at = progress_at = machine.monotonic()
+    while machine.monotonic() < min(answered_at + LEADER_SECONDS_MAX, progress_at + STALLED_SECONDS_MAX):
         if (report := await _fetch_leader_report(journal)) is not None:
-            target, answered_at = target or report.last_index, time.monotonic()
+            target, answered_at = target or report.last_index, machine.monotonic()
             newer_count = report.last_index - target  # clients of other nodes may still be writing
             lagging = [each for each in report.members if (each.entries_behind or 0) > max(newer_count, 0)]
             able = [each for each in lagging if each.connected and not each.is_disk_full]

@@ -6,7 +6,7 @@ Source: "AWS protocols" in the Smithy specification.
 from __future__ import annotations
 
 import re
-import time
+from datetime import UTC, datetime
 from typing import Any, get_args, get_origin
 from urllib.parse import parse_qsl
 from xml.sax.saxutils import escape
@@ -94,4 +94,4 @@ def to_xml(value: object) -> str:
 
 def iso_time(seconds: float) -> str:
     """Format a Unix time in UTC, with milliseconds."""
-    return f"{time.strftime('%Y-%m-%dT%H:%M:%S', time.gmtime(seconds))}.{int(seconds % 1 * 1000):03}Z"
+    return f"{datetime.fromtimestamp(seconds // 1, UTC):%Y-%m-%dT%H:%M:%S}.{int(seconds % 1 * 1000):03}Z"

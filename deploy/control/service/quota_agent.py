@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import dataclasses
 import operator
-import os
-import stat
 
+from deploy.control import machine
 from deploy.control.service.channel import Limits, Metered
 from deploy.control.service.node_load import table_bytes
 from deploy.server.node.server import Node
@@ -23,9 +21,11 @@ SPARE_REFILL_BYTES = 2 << 10
 
 
 class QuotaAgent:
-    """Works for a started node from now until `finish`."""
+    """Works for a started node from `start` until `finish`."""
 
-    def __init__(self, node: Node, channel: Channel, limits: Limits, earlier_bytes: int) -> None:
+    _task: asyncio.Task[None]
+
+    def __init__(self, node: Node, channel: Channel, earlier_bytes: int) -> None:
         self._node = node
         self._earlier_bytes = earlier_bytes
         self._channel = channel
@@ -34,6 +34,9 @@ class QuotaAgent:
         self._work = self._sent.work
         self._size: tuple[int, int] | None = None
         self._temporary_bytes = 0
+
+    def start(self, limits: Limits) -> None:
+        """Apply the first limits, and start reporting."""
         self.apply(limits)
         self._task = asyncio.create_task(self._run())
 
@@ -70,8 +73,8 @@ class QuotaAgent:
     async def _run(self) -> None:
         while True:
             if self._is_limited and (services := self._node.services) is not None:
-                processes = [os.getpid(), *(worker.process.pid for worker in services.workers.running)]
-                self._temporary_bytes = _unnamed_bytes(processes)
+                workers = [worker.process.pid for worker in services.workers.running]
+                self._temporary_bytes = machine.temporary_bytes(workers)
             self.report()
             await self._channel.drain()
             await asyncio.sleep(REPORT_SECONDS)
@@ -98,15 +101,3 @@ class QuotaAgent:
         if self._size and (sql := self._node.sql) and (sizes := await sql.usage_saver.measure()) is not None:
             self._size = self._size[0], sum(sizes.values())
         self.report()
-
-
-def _unnamed_bytes(processes: list[int]) -> int:
-    """Return the size of the temporary files that processes have open. No directory lists those."""
-    sizes, device = {}, os.stat(".").st_dev
-    for process in processes:
-        with contextlib.suppress(OSError), os.scandir(f"/proc/{process}/fd") as entries:  # a worker may have exited
-            for entry in entries:
-                with contextlib.suppress(FileNotFoundError):  # it has just been closed
-                    if not (found := entry.stat()).st_nlink and found.st_dev == device and stat.S_ISREG(found.st_mode):
-                        sizes[found.st_ino] = found.st_size
-    return sum(sizes.values())

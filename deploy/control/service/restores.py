@@ -21,6 +21,7 @@ from typing import Protocol
 import msgspec
 from msgspec.structs import replace
 
+from deploy.control import machine
 from deploy.control.service.client import SECONDS_MAX, ServiceError
 from deploy.control.service.clusters import DATA_NAME, Cluster, ClusterStore, new_cluster
 from deploy.control.service.model import ApiError, invalid
@@ -65,7 +66,7 @@ class Adopter(Protocol):
 @contextlib.contextmanager
 def restoring(directory: Path, request: Request) -> Iterator[tuple[str, Config]]:
     """Yield a new cluster's ID and the settings to restore with, and then create it. Raise ServiceError or OSError."""
-    with socket.socket(socket.AF_UNIX) as connection, connection.makefile("rb") as reader:
+    with machine.new_socket(socket.AF_UNIX) as connection, connection.makefile("rb") as reader:
 
         def ask(line: bytes) -> _Reply:
             connection.sendall(line + b"\n")

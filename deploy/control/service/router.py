@@ -25,6 +25,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from deploy.control import machine
 from deploy.control.service.channel import Client
 from deploy.control.service.proxy_slots import ProxySlots
 from deploy.control.service.server_certificates import ServerCertificates
@@ -67,7 +68,7 @@ _CANCEL = struct.Struct("!III")
 class ClientConnection:
     """A client socket and its unread input. Methods raise OSError if the client leaves or exceeds a limit."""
 
-    def __init__(self, client: socket.socket) -> None:
+    def __init__(self, client: machine.Socket) -> None:
         self.socket = client
         self.buffer = b""
         self.tls: TlsChannel | None = None
@@ -135,7 +136,7 @@ class ClientConnection:
         await self.send(head % (status, len(body)) + body)
         await self.peek(INPUT_BYTES_MAX)  # closing with unread input would reset the connection, and lose the response
 
-    async def proxy(self, cluster: socket.socket, log_in: Callable[[], None]) -> None:
+    async def proxy(self, cluster: machine.Socket, log_in: Callable[[], None]) -> None:
         """Copy between the client's TLS session and a non-blocking socket until either side closes.
 
         `log_in` is called before the client learns that its login has succeeded, and may raise SqlError to refuse it.
@@ -152,14 +153,14 @@ class ClientConnection:
             await asyncio.gather(*pumps, return_exceptions=True)
         ended.pop().result()
 
-    async def _to_cluster(self, cluster: socket.socket) -> None:
+    async def _to_cluster(self, cluster: machine.Socket) -> None:
         assert self.tls is not None
         while not self.tls.closed_by_peer and (data := await self._loop.sock_recv(self.socket, _PROXY_BYTES)):
             with contextlib.suppress(ConnectionError):  # the cluster has closed, and its last error may still be unread
                 await self._loop.sock_sendall(cluster, self.tls.receive(data))
             await asyncio.sleep(0)  # neither call yields while its socket is ready
 
-    async def _to_client(self, cluster: socket.socket, log_in: Callable[[], None]) -> None:
+    async def _to_client(self, cluster: machine.Socket, log_in: Callable[[], None]) -> None:
         unsent = b""
         while not unsent.startswith(messages.AUTHENTICATION_OK):
             if len(unsent) >= 5 and len(unsent) >= (end := 1 + max(int.from_bytes(unsent[1:5]), 4)):
@@ -202,11 +203,11 @@ class Router:
         self._proxied = ProxySlots("TLS sessions without a cluster's endpoint", self._count_max // 2, hint)
         self._tasks: set[asyncio.Task[None]] = set()
 
-    async def run(self, sockets: Sequence[socket.socket]) -> None:
+    async def run(self, sockets: Sequence[machine.Socket]) -> None:
         """Accept and route clients until the task is canceled."""
         await asyncio.gather(*map(self._accept, sockets))
 
-    async def _accept(self, listening: socket.socket) -> None:
+    async def _accept(self, listening: machine.Socket) -> None:
         loop = asyncio.get_running_loop()
         while True:
             try:
@@ -289,7 +290,7 @@ class Router:
         await self._finish(connection, packet, refusal)
 
     async def _proxy(self, identifier: str, connection: ClientConnection, client: Client) -> None:
-        accounts, (here, there) = self._supervisor.accounts, socket.socketpair()
+        accounts, (here, there) = self._supervisor.accounts, machine.socket_pair()
         self._pending.leave(connection)  # the cluster limits the login from here on
         try:
             async with asyncio.timeout(None) as eviction:
@@ -306,7 +307,7 @@ class Router:
             here.close()
             there.close()
 
-    async def _hand_over(self, name: str, accepted: socket.socket, client: Client) -> None:
+    async def _hand_over(self, name: str, accepted: machine.Socket, client: Client) -> None:
         if not name:
             raise SqlError(
                 "08006",

@@ -10,6 +10,7 @@ from typing import Annotated, Any, Literal
 import msgspec
 from msgspec import Meta
 
+from deploy.control import machine
 from deploy.control.service.fleet_keys import FleetKeys
 from deploy.server.backup.status_file import recorded_address
 from deploy.server.certificates import LocalTls, host_names
@@ -293,7 +294,7 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
     @property
     def cluster_memory_limit_bytes(self) -> int:
         """Return the memory limit of an isolated cluster."""
-        return self.cluster_memory_bytes_max or os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") // 4
+        return self.cluster_memory_bytes_max or machine.memory_bytes() // 4
 
     def cluster_config(self, profile: str = "") -> Config:
         """Return the node settings of a profile's clusters. Raise ConfigError if `cluster_settings` is invalid."""

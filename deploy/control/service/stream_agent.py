@@ -11,11 +11,11 @@ import contextlib
 import logging
 import math
 import sys
-import time
 from functools import partial
 from typing import cast, get_args
 
 from deploy import VERSION
+from deploy.control import machine
 from deploy.control.service.kinesis_sender import KinesisSender
 from deploy.control.service.streams import (
     Credentials,
@@ -142,7 +142,7 @@ class _StreamSenders(WebhookSenders):
                 await self._write(slot.name, None)
         for name, stream in self._live().items():
             if stream.state.status == "CREATING" and self._slots.find(name) is None:
-                lsn, now_us = (await waiting.call(point_now, self._tail)).lsn, time.time_ns() // 1000
+                lsn, now_us = (await waiting.call(point_now, self._tail)).lsn, machine.wall_us()
                 await self._write(name, Slot(name, PLUGIN, lsn, BOOTSTRAP_ROLE_OID, now_us, definition=_DEFINITION))
 
     async def _write(self, name: str, new: Slot | None) -> None:

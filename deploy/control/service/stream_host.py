@@ -10,11 +10,11 @@ import functools
 import json
 import logging
 from collections.abc import Awaitable, Callable
-from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from msgspec.structs import replace
 
+from deploy.control import machine
 from deploy.control.service.clusters import Cluster, ClusterStore
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.streams import Credentials, Grant, GrantWanted, Stream, StreamError, StreamReport
@@ -47,7 +47,7 @@ class StreamHost:
         self._store = store
         self._supervisor = supervisor
         self._tasks: dict[tuple[str, str], asyncio.Task[None]] = {}
-        self._sts_threads = ThreadPoolExecutor(STS_CALLS_MAX)  # a silent STS must not block the threads that save
+        self._sts_threads = machine.thread_pool(STS_CALLS_MAX)  # a silent STS must not block the threads that save
         supervisor.on_stream_message = self._receive
 
     def follow(self, old: Cluster | None, new: Cluster) -> None:
@@ -122,7 +122,7 @@ class StreamHost:
             logger.warning("stream %s: %s", stream.identifier, refusal)
         else:
             arn = self._settings.cluster_arn(cluster.account, stream.cluster, stream.region)
-            result = await asyncio.wrap_future(self._sts_threads.submit(_assume_role, stream, arn))
+            result = await machine.in_thread(self._sts_threads, _assume_role, stream, arn)
         self._supervisor.send(cluster.identifier, Grant(stream.identifier, result))
 
 

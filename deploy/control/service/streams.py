@@ -12,11 +12,12 @@ been committed. Streams are numbered, so that a node with an outdated record can
 
 from __future__ import annotations
 
-import time
 from typing import Literal
 
 import msgspec
 from msgspec.structs import replace
+
+from deploy.control import machine
 
 STREAMS_MAX = 5
 """The number of streams that a cluster can have."""
@@ -88,7 +89,7 @@ class StreamReport(msgspec.Struct, frozen=True):
         for stream in streams:
             state = self.states.get(stream.identifier, stream.state)
             if stream.is_live and state != stream.state and state.status in ("ACTIVE", "IMPAIRED", "FAILED"):
-                result.append(replace(stream, state=state, updated_at=round(time.time(), 3)))
+                result.append(replace(stream, state=state, updated_at=round(machine.wall_seconds(), 3)))
             elif (stream.state.status, state.status) != ("DELETING", "DELETED"):
                 result.append(stream)
         return tuple(result)

@@ -9,8 +9,6 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-import secrets
-import time
 from typing import Annotated, Any
 
 import aiohttp
@@ -18,6 +16,7 @@ import jwt
 import msgspec
 from msgspec import Meta
 
+from deploy.control import machine
 from deploy.control.service.api import AwsService
 from deploy.control.service.model import ApiError, Arn
 from deploy.control.service.operations import Caller, Response
@@ -120,7 +119,7 @@ async def _call(request: AssumeRoleWithWebIdentity | GetCallerIdentity, caller: 
         "Credentials": {
             "AccessKeyId": key.id,
             "SecretAccessKey": key.secret,
-            "SessionToken": secrets.token_hex(16),  # the SDKs require one
+            "SessionToken": machine.secret_hex(16),  # the SDKs require one
             "Expiration": float(key.session.expires_at),
         },
         "AssumedRoleUser": {"Arn": arn, "AssumedRoleId": user_id},
@@ -140,11 +139,11 @@ class _Issuer:
         self._fetching, self._waiters = asyncio.Lock(), asyncio.Semaphore(WAITERS_MAX)
 
     async def key(self, key_id: str | None) -> jwt.PyJWK:
-        if key_id not in self._keys or time.monotonic() > self._fetched_at + KEYS_SECONDS_MAX:
+        if key_id not in self._keys or machine.monotonic() > self._fetched_at + KEYS_SECONDS_MAX:
             if self._waiters.locked():
                 raise ApiError("ThrottlingException", f"{WAITERS_MAX} calls are waiting for {self._url}: try again")
             async with self._waiters, self._fetching:
-                if time.monotonic() > self._tried_at + FETCH_INTERVAL_SECONDS:
+                if machine.monotonic() > self._tried_at + FETCH_INTERVAL_SECONDS:
                     await self._fetch()
             if self._fetched_at < self._tried_at:
                 raise ApiError("IDPCommunicationError", f"could not get the keys of {self._url}: see the service's log")
@@ -161,10 +160,10 @@ class _Issuer:
                 keys = jwt.PyJWKSet(msgspec.json.decode(await _get(client, found.jwks_uri), type=_KeySet).keys).keys
         except (aiohttp.ClientError, jwt.PyJWTError, OSError, ValueError) as error:
             logger.warning("could not get the signing keys of %s: %r", self._url, error)
-            self._tried_at = time.monotonic()
+            self._tried_at = machine.monotonic()
         else:
             self._keys = {key.key_id: key for key in keys if key.public_key_use in (None, "sig")}
-            self._fetched_at = self._tried_at = time.monotonic()
+            self._fetched_at = self._tried_at = machine.monotonic()
 
 
 async def _get(client: aiohttp.ClientSession, url: str) -> bytes:

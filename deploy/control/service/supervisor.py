@@ -19,9 +19,6 @@ import asyncio
 import contextlib
 import logging
 import math
-import os
-import socket
-import time
 from collections import Counter, deque
 from collections.abc import AsyncIterator, Callable, Container
 from dataclasses import dataclass, field
@@ -29,6 +26,7 @@ from typing import Protocol
 
 from msgspec.structs import replace
 
+from deploy.control import machine
 from deploy.control.service.accounts import Accounts
 from deploy.control.service.activity import ClusterActivity
 from deploy.control.service.channel import (
@@ -55,14 +53,13 @@ from deploy.control.service.channel import (
     Upload,
     Wake,
 )
+from deploy.control.service.child import Child
 from deploy.control.service.clusters import SYSTEM, Cluster, ClusterStore, cluster_of, peer_endpoint
-from deploy.control.service.fork_server import Child, ForkServer
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.streams import Grant, GrantWanted, StreamOrders, StreamReport
 from deploy.control.service.wake_file import JOBS_NAME, LAG_NAME, is_unfit, read_wake_time
 from frontend.errors import SqlError
 from frontend.wire.cancellation import NODE_MAX, NODE_SHIFT
-from journal import system
 from journal.proposals.transaction_ids import LEASED_NODES
 from journal.settings import AppliedBy
 
@@ -156,10 +153,10 @@ class Destinations(Protocol):
 
     accounts: Accounts
 
-    def offer(self, identifier: str, client: socket.socket, message: Client) -> bool:
+    def offer(self, identifier: str, client: machine.Socket, message: Client) -> bool:
         """Pass a client to a cluster if that needs no waiting."""
 
-    async def hand_over(self, identifier: str, client: socket.socket, message: Client) -> None:
+    async def hand_over(self, identifier: str, client: machine.Socket, message: Client) -> None:
         """Pass a client to a cluster."""
 
     def cancel(self, process_id: int, secret: int) -> None:
@@ -187,11 +184,10 @@ class Supervisor:
         admit: Raises SqlError if a quota does not allow a client to wake a node.
     """
 
-    def __init__(self, settings: ServiceSettings, store: ClusterStore, forks: ForkServer) -> None:
+    def __init__(self, settings: ServiceSettings, store: ClusterStore) -> None:
         self._settings = settings
         self._store = store
         self.activity = ClusterActivity(settings)
-        self._forks = forks
         self._loop = asyncio.get_running_loop()
         self._clusters: dict[str, _Cluster] = {}
         self._processes: dict[int, _Process] = {}  # by number
@@ -207,7 +203,7 @@ class Supervisor:
         self.admit: Callable[[Cluster], None] = lambda _: None
         self._held: frozenset[str] = frozenset()
         self._removed: dict[str, Cluster] = {}
-        self._others_stopped_at = system.uptime_seconds()
+        self._others_stopped_at = machine.uptime_seconds()
         self._stopped_at: dict[str, float] = {}  # of the nodes that may have run after `_others_stopped_at`
         self._scheduled = asyncio.Event()
         self._is_closed = False
@@ -219,13 +215,12 @@ class Supervisor:
         self._last_number = 0
         self._next_start_at = 0.0
         self._timer: asyncio.Handle | None = None
-        host_bytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
-        self._bytes_max = max(settings.awake_bytes_max or host_bytes // 2, STARTING_BYTES)
+        self._bytes_max = max(settings.awake_bytes_max or machine.memory_bytes() // 2, STARTING_BYTES)
         for record in store.all():
             if (wake_at := read_wake_time(store.directory(record.identifier))) is not None:
                 if not wake_at:  # its process was killed, and may not have exited yet
                     self._stopped_at[record.identifier] = math.inf
-                due_at = time.monotonic() + wake_at - time.time()
+                due_at = machine.monotonic() + wake_at - machine.wall_seconds()
                 self._clusters[record.identifier] = _Cluster(record.identifier, due_at=due_at)
         self._changed()
 
@@ -240,7 +235,7 @@ class Supervisor:
 
     def loads(self) -> dict[str, NodeLoad]:
         """Return the latest reports of the SQL nodes that are running, by identifier."""
-        late_at = time.monotonic() + SILENT_SECONDS_MAX - LATE_SECONDS
+        late_at = machine.monotonic() + SILENT_SECONDS_MAX - LATE_SECONDS
         return {
             identifier: process.load if process.kill_at > late_at else replace(process.load, is_ready=False)
             for identifier, cluster in self._clusters.items()
@@ -262,7 +257,7 @@ class Supervisor:
             self._clusters[identifier] = _Cluster(identifier)
         self._changed()
 
-    async def hand_over_peer(self, identifier: str, peer: socket.socket) -> None:
+    async def hand_over_peer(self, identifier: str, peer: machine.Socket) -> None:
         """Pass another node's unread socket to a node, if that runs within `PEER_SECONDS_MAX`. This wakes nothing.
 
         The caller closes its own copy of the socket.
@@ -281,7 +276,7 @@ class Supervisor:
         processes = {name: cluster.process for name, cluster in self._clusters.items() if name in self.demanded}
         return {name for name, process in processes.items() if process is not None and process.has_had_logins}
 
-    def offer(self, identifier: str, client: socket.socket, message: Client) -> bool:
+    def offer(self, identifier: str, client: machine.Socket, message: Client) -> bool:
         """Pass a client to a cluster if that needs no waiting, and return whether it was passed."""
         process = self._clusters[identifier].process if identifier in self._clusters else None
         if process is None or not process.takes_clients or self._is_suspended(identifier):
@@ -312,17 +307,17 @@ class Supervisor:
         cluster = self._clusters.setdefault(identifier, _Cluster(identifier))
         cluster.caller_count += 1
         try:
-            await self._wait_until_ready(cluster, time.monotonic() + self._settings.wake_seconds_max)
+            await self._wait_until_ready(cluster, machine.monotonic() + self._settings.wake_seconds_max)
             yield
         finally:
             cluster.caller_count -= 1
             self._changed()
 
-    async def hand_over(self, identifier: str, client: socket.socket, message: Client) -> None:
+    async def hand_over(self, identifier: str, client: machine.Socket, message: Client) -> None:
         """Pass a client to a cluster. The caller closes its own copy of the socket. Raise SqlError like `awake`."""
         if (record := self._store.get(identifier)) is not None and record.awaits_backup:
             raise not_active(self._settings, replace(record, status="DELETING"))
-        deadline = time.monotonic() + self._settings.wake_seconds_max
+        deadline = machine.monotonic() + self._settings.wake_seconds_max
         if self._is_suspended(identifier):
             raise _suspended()
         if (record := self._store.get(identifier)) is not None and message.move is None:
@@ -337,7 +332,7 @@ class Supervisor:
                     if process.channel.offer(message, client):
                         process.has_had_clients = True
                         break
-                    if time.monotonic() > deadline:
+                    if machine.monotonic() > deadline:
                         raise _cannot_connect("the cluster does not respond", "Try again later.")
                     await asyncio.sleep(_FULL_RETRY_SECONDS)
                 if message.move is not None:
@@ -425,7 +420,7 @@ class Supervisor:
             cluster.waiters.add(waiter)
             self._changed()
             try:
-                error = await asyncio.wait_for(waiter, deadline - time.monotonic())
+                error = await asyncio.wait_for(waiter, deadline - machine.monotonic())
             except TimeoutError:
                 error = _cannot_connect("the cluster is starting up", "Try again later.")
                 if cluster.process is None:
@@ -447,7 +442,7 @@ class Supervisor:
 
     def _schedule(self) -> None:
         """Start, end and kill processes as the state demands, and set the timer for the next such step."""
-        self._timer, now = None, time.monotonic()
+        self._timer, now = None, machine.monotonic()
         times = [math.inf]
         wanted: list[_Cluster] = []
         self._removed = {name: record for name, record in self._removed.items() if self._store.get(name) is record}
@@ -460,7 +455,7 @@ class Supervisor:
                     facts = {"cluster": cluster.identifier}
                     logger.error("cluster %s: killing a process that hangs", cluster.identifier, extra={"facts": facts})
                     if not process.pid:
-                        self._forks.close()  # it is the fork server that hangs
+                        machine.processes().kill_all_nodes()  # it is the fork server that hangs
                 times.append(process.kill_at)
                 process.wake(has_caller=cluster.caller_count > 0)
             elif (refusal := self.refusal(cluster.identifier)) or not (is_needed or cluster.due_at < math.inf):
@@ -572,14 +567,14 @@ class Supervisor:
     def _start(self, cluster: _Cluster) -> None:
         record = self._store.get(cluster.identifier)
         assert record is not None
-        self._next_start_at = time.monotonic() + 1 / self._settings.wakes_per_second_max
+        self._next_start_at = machine.monotonic() + 1 / self._settings.wakes_per_second_max
         number = self._last_number % NODE_MAX + 1
         while number in self._processes:
             number = number % NODE_MAX + 1
         self._last_number = number
         config, has_demand = (
             self._store.node_config(record),
-            cluster.caller_count > 0 or cluster.due_at <= time.monotonic(),
+            cluster.caller_count > 0 or cluster.due_at <= machine.monotonic(),
         )
         stopped_at = self._stopped_at.get(cluster.identifier, self._others_stopped_at)
         start = Start(
@@ -602,7 +597,10 @@ class Supervisor:
                 confinement = isolation.confine(self._store.directory(record.identifier), record.owner)
                 start = replace(start, config=config, confinement=confinement)
             process = _Process(
-                self._forks.fork(start), number, demand="active" if has_demand else "none", key_numbers=key_numbers
+                machine.processes().start_node(start),
+                number,
+                demand="active" if has_demand else "none",
+                key_numbers=key_numbers,
             )
         except OSError as error:
             self._failed(cluster, f"could not start its process: {error}")
@@ -643,8 +641,8 @@ class Supervisor:
                 process.private_bytes = max(message.private_bytes, STARTING_BYTES)
                 if process.confinement is not None:  # a forged figure must not keep all other clusters asleep
                     process.private_bytes = min(process.private_bytes, self._settings.cluster_memory_limit_bytes)
-                process.ready_at = min(process.ready_at, time.monotonic())
-                process.kill_at = time.monotonic() + SILENT_SECONDS_MAX
+                process.ready_at = min(process.ready_at, machine.monotonic())
+                process.kill_at = machine.monotonic() + SILENT_SECONDS_MAX
                 if process.phase == "starting" or message.is_refusal:
                     process.phase = "serving"
                 if process.takes_clients:
@@ -657,7 +655,7 @@ class Supervisor:
             del self._processes[process.number]
         cluster.process = None
         if process.ready_at < math.inf or self._stopped_at.get(cluster.identifier) != math.inf:  # it has had the lock
-            self._stopped_at[cluster.identifier] = system.uptime_seconds()
+            self._stopped_at[cluster.identifier] = machine.uptime_seconds()
         if process.is_healthy:
             cluster.failures = 0
         if process.due_at is None:
@@ -695,7 +693,7 @@ class Supervisor:
 
         async def connect() -> None:
             try:
-                here, there = socket.socketpair()
+                here, there = machine.socket_pair()
                 with here, there:
                     if process.channel.offer(move, here):
                         client = Client(record.identifier, 0, "plain", move=move)
@@ -713,7 +711,7 @@ class Supervisor:
         if cluster.failures > FAILURES_HIDDEN:
             self.failing.add(cluster.identifier)
             (self.crashing.add if has_had_clients else self.crashing.discard)(cluster.identifier)
-        cluster.not_before = time.monotonic() + pause
+        cluster.not_before = machine.monotonic() + pause
         facts = {"cluster": cluster.identifier}
         logger.error("cluster %s: %s; pausing for %g s", cluster.identifier, reason, pause, extra={"facts": facts})
 
@@ -724,7 +722,7 @@ class Supervisor:
             if not moves_sessions or process.ready_at == math.inf:
                 process.stop(SILENT_SECONDS_MAX)
             elif process.phase != "stopping":
-                process.phase, process.kill_at = "stopping", time.monotonic() + SILENT_SECONDS_MAX
+                process.phase, process.kill_at = "stopping", machine.monotonic() + SILENT_SECONDS_MAX
                 process.channel.send(Leave())
             await asyncio.shield(process.following)
 

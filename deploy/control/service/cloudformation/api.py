@@ -7,8 +7,6 @@ because its clients search them for phrases.
 from __future__ import annotations
 
 import re
-import time
-import uuid
 from collections.abc import Callable, Collection
 from functools import partial
 from typing import Annotated, Any, Literal
@@ -16,6 +14,7 @@ from typing import Annotated, Any, Literal
 from msgspec import Meta
 from msgspec.structs import replace
 
+from deploy.control import machine
 from deploy.control.service.api import AwsService
 from deploy.control.service.cloudformation.resources import Tag
 from deploy.control.service.cloudformation.runner import Runner
@@ -284,7 +283,7 @@ class CloudFormation:
         elif not re.match(_NAME_PATTERN, request.stack_name):
             raise invalid("StackName must start with a letter, and have at most 128 letters, digits and hyphens")
         stack = old or Stack(
-            _arn(caller, f"stack/{request.stack_name}/{uuid.uuid4()}"), request.stack_name, time.time()
+            _arn(caller, f"stack/{request.stack_name}/{machine.new_uuid()}"), request.stack_name, machine.wall_seconds()
         )
 
         # As in AWS, an update without changes is an error, but a change set without any is saved, and shown as failed.
@@ -293,7 +292,7 @@ class CloudFormation:
         changes = None if definition == previous else _changes(found)
         if changes is None and not proposal:
             raise invalid("No updates are to be performed.")
-        arn = _arn(caller, f"changeSet/{proposal.change_set_name}/{uuid.uuid4()}") if proposal else None
+        arn = _arn(caller, f"changeSet/{proposal.change_set_name}/{machine.new_uuid()}") if proposal else None
 
         def decide(slot: str) -> Changes:
             # The definition takes the lowest name that the stack is not using, so that names are reused.
@@ -304,7 +303,7 @@ class CloudFormation:
                     arn,
                     proposal.change_set_name,
                     proposal.description,
-                    time.time(),
+                    machine.wall_seconds(),
                     name,
                     changes,
                     proposal.client_token,
@@ -433,7 +432,7 @@ def _changed(stack: Stack, request: Start, caller: Caller) -> Stack | None:
 
 
 def _deploying(stack: Stack, definition: str, request: Start, caller: Caller) -> Stack:
-    stack = replace(stack, target=definition, updated_at=time.time() if stack.current else None)
+    stack = replace(stack, target=definition, updated_at=machine.wall_seconds() if stack.current else None)
     return _started(stack, "UPDATE_IN_PROGRESS" if stack.current else "CREATE_IN_PROGRESS", request, caller)
 
 

@@ -12,13 +12,13 @@ from __future__ import annotations
 import asyncio
 import functools
 import logging
-import time
 from collections import defaultdict
 from collections.abc import Callable
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from deploy.control import machine
 from deploy.control.service import model
 from deploy.control.service.api import CALLS_MAX, Calls
 from deploy.control.service.audit import AuditLog, Entry, without_secrets
@@ -144,7 +144,7 @@ class _Step:
     async def run(self, parse: Callable[[str], Template]) -> bool:
         """Take the step and save it, or return False if it has to wait."""
         stack, reason = self._stack, f"it did not finish within {STEP_SECONDS_MAX // 3600} hours"
-        may_wait, new = time.time() < stack.events[-1].changed_at + STEP_SECONDS_MAX, None
+        may_wait, new = machine.wall_seconds() < stack.events[-1].changed_at + STEP_SECONDS_MAX, None
         self._require_current()
         try:
             new = await self._next(parse)

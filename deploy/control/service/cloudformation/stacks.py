@@ -7,12 +7,12 @@ deleted names that a fleet remembers are bounded. Templates have records of thei
 from __future__ import annotations
 
 import graphlib
-import time
 from typing import Any, NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
+from deploy.control import machine
 from deploy.control.service.cloudformation.resources import TYPES, Members, is_replaced, members_of
 from deploy.control.service.cloudformation.templates import Evaluator, Retention, Template, parse_template
 from deploy.control.service.clusters import Receipt
@@ -142,7 +142,7 @@ class Stack(msgspec.Struct, frozen=True):
 
     def with_resource(self, old: Resource | None, new: Resource, status: str, reason: str = "") -> Stack:
         """Return the stack with a resource added, changed or, if the status says so, removed."""
-        new = replace(new, status=status, reason=reason[:REASON_LENGTH_MAX], changed_at=time.time())
+        new = replace(new, status=status, reason=reason[:REASON_LENGTH_MAX], changed_at=machine.wall_seconds())
         resources = [new if each is old else each for each in self.resources] + [new] * (old is None)
         if status in ("DELETE_COMPLETE", "DELETE_SKIPPED") or not new.physical_id:
             resources.remove(new)
@@ -150,7 +150,7 @@ class Stack(msgspec.Struct, frozen=True):
         return stack._with_event(new.logical_id, new.type, new.physical_id, status, new.reason)
 
     def _with_event(self, *fields: str) -> Stack:
-        event = Event(self.events[-1].number + 1 if self.events else 1, time.time(), *fields)
+        event = Event(self.events[-1].number + 1 if self.events else 1, machine.wall_seconds(), *fields)
         return replace(self, events=(*self.events, event)[-EVENTS_MAX:])
 
 

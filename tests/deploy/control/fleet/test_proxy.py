@@ -15,6 +15,7 @@ from unittest.mock import AsyncMock, Mock
 import msgspec
 import pytest
 
+from deploy.control import machine
 from deploy.control.fleet import proxy
 from deploy.control.fleet.links import Unavailable
 from deploy.control.fleet.tasks import Tasks
@@ -27,7 +28,7 @@ from journal.frames import write_frame
 
 @pytest.mark.timeout(120)
 def test_stalled_connections_displace_those_of_their_own_address(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(proxy, "descriptor_limit", lambda: 64)  # 8 connections, of which 4 may be stalled
+    monkeypatch.setattr(machine.current, "descriptor_limit", lambda: 64)  # 8 connections, of which 4 may be stalled
 
     async def attack(stack: contextlib.ExitStack) -> None:
         async def hand_over(_: str, end: socket.socket, __: Client) -> None:

@@ -11,6 +11,7 @@ from unittest.mock import Mock
 import pytest
 from msgspec.structs import replace
 
+from deploy.control import machine
 from deploy.control.fleet import takeover
 from deploy.control.fleet.links import Links, Presence
 from deploy.control.fleet.loads import Loads
@@ -38,9 +39,8 @@ NODES = (*map(Node, (1, 2, 3), ("voter", "peer", "witness"), SLOTS), Node(4, "st
     ],
 )
 def test_decisions(monkeypatch: pytest.MonkeyPatch, situation: str, takeover_seconds: int | None, route: str) -> None:
-    clock, tasks = Mock(monotonic=lambda: 0), Mock(spawn=Mock(side_effect=lambda work: work.close()))
-    for module in ("takeover", "loads"):
-        monkeypatch.setattr(f"deploy.control.fleet.{module}.time", clock)
+    tasks = Mock(spawn=Mock(side_effect=lambda work: work.close()))
+    monkeypatch.setattr(machine.current, "monotonic", clock := Mock(return_value=0))
     state = Mock(hosts={node.host: node.slot for node in NODES}, placements={"e": Placement("e", SLOTS, NODES)})
     state.clusters = {"e": Cluster(identifier="e", account="", placement="e")}
     presence = Presence("standby", ("", 0), "", hears=frozenset(["voter"] if situation != "dead" else []))
@@ -56,7 +56,7 @@ def test_decisions(monkeypatch: pytest.MonkeyPatch, situation: str, takeover_sec
         loads._note("voter", {"e": NodeLoad(is_ready=own.is_ready and situation != "not ready")})
     loop = takeover.Takeover(state, links, tasks, Mock(), loads, Mock())
     for seconds in (0, 9, 10, 100):
-        clock.monotonic = Mock(return_value=seconds)
+        clock.return_value = seconds
         asyncio.run(loop._check())
         assert tasks.spawn.called == (takeover_seconds is not None and seconds >= takeover_seconds)
 

@@ -5,11 +5,10 @@ from __future__ import annotations
 import asyncio
 import json
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 
-from deploy.control.service import audit
+from deploy.control import machine
 from deploy.control.service.audit import UNAUTHENTICATED_PER_MINUTE_MAX, AuditLog, Entry, Identity
 from deploy.control.service.audit_store import SHARE, AuditStore
 
@@ -33,7 +32,7 @@ def test_the_oldest_entries_are_removed(tmp_path: Path) -> None:
 
 
 def test_a_flood_is_counted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(audit, "time", SimpleNamespace(monotonic=lambda: 0.0))
+    monkeypatch.setattr(machine.current, "monotonic", lambda: 0.0)
     (tmp_path / "audit.log").write_text('{"cut by a crash')
     write(AuditLog(tmp_path, 1 << 20), [None] * (UNAUTHENTICATED_PER_MINUTE_MAX + 7) + [ALICE])
     entries = [json.loads(line) for line in (tmp_path / "audit.log").read_text().splitlines()[1:]]

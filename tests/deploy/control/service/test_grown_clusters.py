@@ -11,6 +11,7 @@ from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 
+from deploy.control import machine
 from deploy.control.service import clone_process, metering
 from deploy.control.service.channel import Limits
 from deploy.control.service.clusters import CloneOrder, Cluster, Membership
@@ -48,7 +49,7 @@ def test_the_size_quota_holds_before_the_storage_nodes_report(reported_bytes: in
     node.replica.machine.staging.bytes_count = node.replica.space.spare_bytes = 0
 
     async def start() -> None:
-        QuotaAgent(node, MagicMock(drain=AsyncMock()), Limits(size_bytes=100), 150)
+        QuotaAgent(node, MagicMock(drain=AsyncMock()), 150).start(Limits(size_bytes=100))
 
     asyncio.run(start())
     assert node.replica.space.set_quota.call_args.args[0] == COPIES * left_bytes
@@ -58,7 +59,7 @@ def test_a_branch_waits_only_while_the_archive_advances(tmp_path: Path, monkeypa
     for name in ("unlock_for_command", "await_commits", "commit_nothing", "read_control_file"):
         monkeypatch.setattr(clone_process, name, MagicMock())
     monkeypatch.setattr(clone_process, "fetch_position", lambda _: 9)
-    monkeypatch.setattr(clone_process, "time", MagicMock(time=time.time))
+    monkeypatch.setattr(machine.current, "sleep", lambda _: None)
     now = int(time.time())
     old = now - 2 * clone_process.STALLED_SECONDS_MAX
     for last, began_at, part_at in product((0, 8, 9), (old, now), (None, old, now, 2 * now)):

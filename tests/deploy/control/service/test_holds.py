@@ -20,11 +20,11 @@ import pytest
 from msgspec.structs import replace
 
 from deploy.control.service.clusters import Cluster, ClusterStore
-from deploy.control.service.fork_server import ForkServer
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.supervisor import Supervisor
 from deploy.server.certificates import make_authority, make_node
 from deploy.server.config import Config, MemberSetting
+from tests.deploy.control.machines import real_processes
 from tests.deploy.control.service.aws import certificates_of
 
 pytestmark = pytest.mark.timeout(600)
@@ -34,10 +34,10 @@ RECORD = Cluster(identifier="a", account="0" * 12)
 Session = psycopg.AsyncConnection[Any]
 
 
-@pytest.fixture(scope="module")
-def forks() -> Iterator[ForkServer]:
-    with contextlib.closing(ForkServer()) as running:
-        yield running
+@pytest.fixture(scope="module", autouse=True)
+def processes() -> Iterator[None]:
+    with real_processes():
+        yield
 
 
 async def until(condition: Callable[[], object]) -> None:
@@ -53,7 +53,7 @@ async def value(session: Session, query: str) -> Any:
 class Host(Supervisor):
     """A supervisor whose clusters have the further settings `node`."""
 
-    def __init__(self, directory: Path, forks: ForkServer, node: dict[str, Any], **limits: Any) -> None:
+    def __init__(self, directory: Path, node: dict[str, Any], **limits: Any) -> None:
         class Store(ClusterStore):
             def node_config(self, cluster: Cluster) -> Config:
                 return super().node_config(cluster).replace(**node)
@@ -61,7 +61,7 @@ class Host(Supervisor):
         settings = ServiceSettings(data_directory=str(directory), idle_seconds=0.05, wake_seconds_max=300, **limits)
         self.store = Store(settings)
         certificates_of(settings)
-        super().__init__(settings, self.store, forks)
+        super().__init__(settings, self.store)
 
     @property
     def process(self) -> Any:
@@ -77,7 +77,7 @@ class Host(Supervisor):
 
 
 @contextlib.asynccontextmanager
-async def three_hosts(directory: Path, forks: ForkServer) -> AsyncIterator[list[Host]]:
+async def three_hosts(directory: Path) -> AsyncIterator[list[Host]]:
     loop, hosts, routing = asyncio.get_running_loop(), [], []
 
     def spread_holds() -> None:
@@ -111,7 +111,7 @@ async def three_hosts(directory: Path, forks: ForkServer) -> AsyncIterator[list[
                 "peer_certificate_file": f"{directory}/{name}.pem",
                 "peer_key_file": f"{directory}/{name}.key",
             }
-            hosts.append(host := Host(directory / name, forks, node | ({"roles": ("journal",)} if number == 3 else {})))
+            hosts.append(host := Host(directory / name, node | ({"roles": ("journal",)} if number == 3 else {})))
             host.on_demand = spread_holds
             await host.store.save(RECORD)
         loop.add_reader(port, lambda: routing.append(asyncio.create_task(route(port.accept()[0]))))
@@ -126,9 +126,9 @@ async def all_asleep(hosts: list[Host]) -> None:
     await until(lambda: all(host.is_asleep() for host in hosts))
 
 
-def test_members_sleep_together_and_keep_an_idle_session(tmp_path: Path, forks: ForkServer) -> None:
+def test_members_sleep_together_and_keep_an_idle_session(tmp_path: Path) -> None:
     async def check() -> None:
-        async with three_hosts(tmp_path, forks) as hosts, await hosts[0].connect() as idle:
+        async with three_hosts(tmp_path) as hosts, await hosts[0].connect() as idle:
             await idle.execute("CREATE SEQUENCE s; CREATE TEMP TABLE t AS SELECT nextval('s'); LISTEN news")
             await idle.execute("PREPARE p AS SELECT * FROM t")
             await all_asleep(hosts)
@@ -144,9 +144,9 @@ def test_members_sleep_together_and_keep_an_idle_session(tmp_path: Path, forks: 
 
 
 @pytest.mark.release
-def test_a_member_that_was_away_or_crashed_catches_up(tmp_path: Path, forks: ForkServer) -> None:
+def test_a_member_that_was_away_or_crashed_catches_up(tmp_path: Path) -> None:
     async def check() -> None:
-        async with three_hosts(tmp_path, forks) as hosts:
+        async with three_hosts(tmp_path) as hosts:
             first, second, witness = hosts
             await second.remove("a")
             async with await first.connect() as session:
@@ -173,10 +173,10 @@ def test_a_member_that_was_away_or_crashed_catches_up(tmp_path: Path, forks: For
 
 
 @pytest.mark.release
-def test_no_statement_fails_while_the_members_fall_asleep(tmp_path: Path, forks: ForkServer) -> None:
+def test_no_statement_fails_while_the_members_fall_asleep(tmp_path: Path) -> None:
     async def check() -> None:
         async with (
-            three_hosts(tmp_path, forks) as hosts,
+            three_hosts(tmp_path) as hosts,
             await hosts[0].connect() as one,
             await hosts[1].connect() as two,
         ):
@@ -192,9 +192,9 @@ def test_no_statement_fails_while_the_members_fall_asleep(tmp_path: Path, forks:
     asyncio.run(check())
 
 
-def test_only_idle_sessions_let_another_cluster_wake(tmp_path: Path, forks: ForkServer) -> None:
+def test_only_idle_sessions_let_another_cluster_wake(tmp_path: Path) -> None:
     async def check() -> None:
-        host = Host(tmp_path, forks, {}, awake_max=1)
+        host = Host(tmp_path, {}, awake_max=1)
         for name in "abc":
             await host.store.save(replace(RECORD, identifier=name))
         async with await host.connect() as session:
@@ -216,9 +216,9 @@ def test_only_idle_sessions_let_another_cluster_wake(tmp_path: Path, forks: Fork
     asyncio.run(check())
 
 
-def test_idle_sessions_end_at_the_memory_limit(tmp_path: Path, forks: ForkServer) -> None:
+def test_idle_sessions_end_at_the_memory_limit(tmp_path: Path) -> None:
     async def check() -> None:
-        host = Host(tmp_path, forks, {}, awake_bytes_max=40 << 20)
+        host = Host(tmp_path, {}, awake_bytes_max=40 << 20)
         for name in "ab":
             await host.store.save(replace(RECORD, identifier=name))
         async with await host.connect() as session, host.awake("b"):

@@ -34,6 +34,7 @@ from frontend.offload.channel import PICKLE, Channel
 from frontend.wire.auth.access_keys import AccessKey, AccessKeys
 from frontend.wire.auth.sigv4 import sign_request
 from tests.deploy.control.fleet.one_host import one_host
+from tests.deploy.control.machines import using_processes
 from tests.deploy.control.service.aws import certificates_of
 
 NAME = "a" * 26
@@ -156,9 +157,10 @@ async def attack_router(directory: Path, attack: Any) -> None:
     channel, theirs = Channel.pair(PICKLE)
     channel.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1)
     Channel(theirs, PICKLE).offer(Status(None, 0))
-    processes = supervisor.Supervisor(settings, store, Mock(fork=lambda _: channel))
+    processes = supervisor.Supervisor(settings, store)
     routing = router.Router(settings, processes, ServerCertificates(settings, files))
-    with theirs, channel.socket, socket.create_server(("127.0.0.1", 0)) as listening:
+    starting = using_processes(Mock(start_node=lambda _: channel))
+    with starting, theirs, channel.socket, socket.create_server(("127.0.0.1", 0)) as listening:
         listening.setblocking(False)
         task = asyncio.create_task(routing.run([listening]))
         async with processes.awake(NAME):
@@ -217,8 +219,8 @@ def test_a_stall_of_the_service_does_not_kill_its_clusters(tmp_path: Path) -> No
         settings = ServiceSettings(data_directory=str(tmp_path))
         store, (channel, theirs) = ClusterStore(settings), Channel.pair(PICKLE)
         await store.save(CLUSTER)
-        processes = supervisor.Supervisor(settings, store, Mock(fork=lambda _: channel))
-        with theirs, channel.socket:
+        processes = supervisor.Supervisor(settings, store)
+        with using_processes(Mock(start_node=lambda _: channel)), theirs, channel.socket:
             Channel(theirs, PICKLE).offer(Status(None, 0))
             async with processes.awake(NAME):
                 (process,) = processes._processes.values()

@@ -21,14 +21,16 @@ import pytest
 
 from deploy.control.service import broker
 from deploy.control.service.channel import CLUSTER_CODEC, MESSAGE_BYTES_MAX, SERVICE_CODEC, Forked, Status, Stopped
+from deploy.control.service.child import Child
 from deploy.control.service.clusters import ClusterStore
-from deploy.control.service.fork_server import Child
+from deploy.control.service.processes import SystemProcesses
 from deploy.control.service.settings import ServiceSettings
 from deploy.server.admin.api import SOCKET_NAME
 from deploy.server.backup.encryption import EncryptingTarget, make_key, new_key, parse_identities
 from deploy.server.backup.target import open_target
 from deploy.server.config import ConfigError
 from frontend.offload.channel import PICKLE, Channel
+from tests.deploy.control.machines import using_processes
 from tests.deploy.control.service.aws import Service
 
 as_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
@@ -46,7 +48,8 @@ FORGED = {
 @pytest.mark.parametrize("name", FORGED)
 def test_an_invalid_message_kills_its_sender_and_no_other_process(name: str) -> None:
     async def follow(channel: Channel) -> list[object]:
-        return [type(message) async for message in Child(channel, 1).messages()]
+        with using_processes(SystemProcesses(Mock())):
+            return [type(message) async for message in Child(channel, 1).messages()]
 
     channel, theirs = Channel.pair(SERVICE_CODEC)
     sender, other = (subprocess.Popen(["cat"], stdin=subprocess.PIPE) for _ in range(2))

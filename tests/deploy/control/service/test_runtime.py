@@ -28,7 +28,6 @@ import pytest
 
 from deploy.control.service import supervisor as supervision
 from deploy.control.service.clusters import Cluster, ClusterStore
-from deploy.control.service.fork_server import ForkServer
 from deploy.control.service.router import server_name
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.wake_file import read_wake_time
@@ -39,6 +38,7 @@ from frontend.errors import SqlError
 from loadtest import service as load
 from loadtest.service import ZONE, Service, wait_until
 from loadtest.target import foreign_environment
+from tests.deploy.control.machines import real_processes
 from tests.deploy.control.service.aws import certificates_of
 from tests.frontend.http.webhook_receiver import Receiver
 from tests.tiers import FUZZ
@@ -290,12 +290,12 @@ def test_the_planner_keeps_its_statistics_during_sleep(service: Service) -> None
 
 
 def test_forked_workers_count_as_the_memory_of_their_cluster(tmp_path: Path) -> None:
-    async def check(forks: ForkServer) -> None:
+    async def check() -> None:
         settings = ServiceSettings(data_directory=str(tmp_path), cluster_settings={"slice_ms_max": 0})  # always fork
         certificates_of(settings)
         store = ClusterStore(settings)
         await store.save(Cluster(identifier="a", account="0" * 12))
-        supervisor = supervision.Supervisor(settings, store, forks)
+        supervisor = supervision.Supervisor(settings, store)
         async with supervisor.awake("a"):
             (process,) = supervisor._processes.values()
             host = f"/proc/{process.pid}/cwd"
@@ -309,8 +309,8 @@ def test_forked_workers_count_as_the_memory_of_their_cluster(tmp_path: Path) -> 
                 client.cancel()
         await supervisor.close()
 
-    with contextlib.closing(ForkServer()) as forks:
-        asyncio.run(check(forks))
+    with real_processes():
+        asyncio.run(check())
 
 
 def test_webhooks_are_delivered_across_sleep_and_a_killed_service(service: Service) -> None:
@@ -443,13 +443,13 @@ def test_sigterm_lets_a_transaction_commit(service: Service, cluster: str) -> No
 def test_limits_on_awake_clusters(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """At a limit an idle cluster is evicted; if none is idle, the caller waits and then gets 53300."""
 
-    async def check(forks: ForkServer, **limits: float) -> None:
+    async def check(**limits: float) -> None:
         settings = ServiceSettings(data_directory=str(tmp_path), wake_seconds_max=0.3, wakes_per_second_max=2, **limits)
         certificates_of(settings)
         store = ClusterStore(settings)
         for name in "ab":
             await store.save(Cluster(identifier=name, account="0" * 12))
-        supervisor = supervision.Supervisor(settings, store, forks)
+        supervisor = supervision.Supervisor(settings, store)
 
         @contextlib.asynccontextmanager
         async def hold(name: str):
@@ -475,9 +475,9 @@ def test_limits_on_awake_clusters(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
             await supervisor.awake("b").__aenter__()
         await supervisor.close()
 
-    with contextlib.closing(ForkServer()) as forks:
-        asyncio.run(check(forks, awake_max=1))
-        asyncio.run(check(forks, awake_bytes_max=40 << 20))
+    with real_processes():
+        asyncio.run(check(awake_max=1))
+        asyncio.run(check(awake_bytes_max=40 << 20))
 
 
 @pytest.mark.release

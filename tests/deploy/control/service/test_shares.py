@@ -28,6 +28,7 @@ import psycopg
 import pytest
 from botocore.exceptions import ClientError
 
+from deploy.control import machine
 from deploy.control.fleet.admission import HostAdmission
 from deploy.control.service import accounts as accounts_module
 from deploy.control.service.accounts import QUOTAS, Quotas
@@ -147,9 +148,9 @@ def test_an_address_pays_for_unauthenticated_calls(
 
 def test_an_address_waits_before_it_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     used_seconds = (accounts_module.CALLS_BURST_SECONDS + 3) * accounts_module.ADDRESS_CPU_SHARE
-    clock = Mock(thread_time=Mock(side_effect=[0, used_seconds] * 2), monotonic=lambda: 1.0)
-    for module in (accounts_module, allowances):
-        monkeypatch.setattr(module, "time", clock)
+    monkeypatch.setattr(machine.current, "cpu_seconds", Mock(side_effect=[0, used_seconds] * 2))
+    monkeypatch.setattr(machine.current, "monotonic", lambda: 1.0)
+    monkeypatch.setattr(allowances, "time", Mock(monotonic=lambda: 1.0))
     monkeypatch.setattr(asyncio, "sleep", sleep := AsyncMock())
 
     async def run() -> None:
