@@ -13,11 +13,11 @@ from msgspec.structs import replace
 
 from deploy.control.fleet import first_host, origins
 from deploy.control.fleet.commands import CONFIRM, REMOVE
-from deploy.control.fleet.control import Control
+from deploy.control.fleet.context import HostContext
 from deploy.control.fleet.host_keys import JOIN, HostKey, fingerprint, name_in, peer_certificate
 from deploy.control.fleet.identity import own_host
 from deploy.control.fleet.join_tokens import Grant, JoinTokens, token_id
-from deploy.control.fleet.links import Links, Unavailable
+from deploy.control.fleet.links import Unavailable
 from deploy.control.fleet.origins import ORIGINS, Origin
 from deploy.control.fleet.placement import system_placement
 from deploy.control.fleet.state import ADMISSIONS, GENERATION_SHIFT, Admission, Changes, State
@@ -127,18 +127,18 @@ def removal(state: State, name: str) -> Changes:
 class HostAdmission:
     """Serves the requests that admit and remove hosts. `tls` is the context for `serve_join`."""
 
-    def __init__(self, settings: ServiceSettings, control: Control, links: Links, trust: Trust) -> None:
-        directory = settings.directory
+    def __init__(self, context: HostContext, trust: Trust) -> None:
+        directory = context.settings.directory
         self.tls = trust.key.contexts(directory)[0]
         self.tls.verify_mode = ssl.CERT_NONE
         self._directory = directory
-        self._control = control
-        self._state = control.state
-        self._links = links
+        self._control = context.control
+        self._state = context.state
+        self._links = context.links
         self._trust = trust
-        self.tokens = JoinTokens(settings, control.state, links, trust)
-        links.serve(CONFIRM, self._confirm)
-        links.serve(REMOVE, self._remove)
+        self.tokens = JoinTokens(context.settings, context.state, context.links, trust)
+        context.links.serve(CONFIRM, self._confirm)
+        context.links.serve(REMOVE, self._remove)
 
     async def commit(self, changes: Changes) -> None:
         """Commit a host's own changes like `Control.commit`. A drained host that they forget loses its admission."""

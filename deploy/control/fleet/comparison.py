@@ -14,11 +14,9 @@ from pathlib import Path
 import msgspec
 
 from deploy.control import machine
-from deploy.control.fleet.links import Links
-from deploy.control.fleet.state import Node, Placement, State
-from deploy.control.fleet.tasks import Tasks
-from deploy.control.service.clusters import DATA_NAME, SYSTEM, Cluster, ClusterStore
-from deploy.control.service.supervisor import Supervisor
+from deploy.control.fleet.context import HostContext
+from deploy.control.fleet.state import Node, Placement
+from deploy.control.service.clusters import DATA_NAME, SYSTEM, Cluster
 from deploy.control.service.wake_file import HISTORY_NAME, HistoryNote, read_history
 from deploy.server.admin.api import ControlError, fetch_node_state
 from journal.channel import Kind
@@ -47,23 +45,25 @@ async def is_ready(directory: Path) -> bool:
 class Comparison:
     """Finds and wakes the members on this host that are behind."""
 
-    def __init__(self, state: State, links: Links, tasks: Tasks, store: ClusterStore, supervisor: Supervisor) -> None:
-        self._state = state
-        self._links = links
-        self._tasks = tasks
-        self._store = store
-        self._supervisor = supervisor
+    def __init__(self, context: HostContext) -> None:
+        self._state = context.state
+        self._links = context.links
+        self._tasks = context.tasks
+        self._store = context.store
+        self._supervisor = context.supervisor
         self._compared: dict[str, set[Node]] = {}  # by connected host, its members
         self._versions: dict[str, int] = {}  # by connected host, this host's version when it had compared all
         self._behind: dict[str, dict[Node, HistoryNote]] = {}  # by local identifier, the peers that have more
         self._waking: set[str] = set()
         self._tried_at: dict[str, float] = {}
-        supervisor.applied_by = self._applied_by
-        links.serve(_NOTES, self._notes)
-        links.on_change.append(self._forget_absent)
-        tasks.repeat("compare this host's members with their peers", self.compare, CHECK_SECONDS)
-        self._wake_soon = tasks.repeat("wake the members that are behind", self._wake, CHECK_SECONDS)
-        tasks.spawn(self._find_replaced())
+        context.links.serve(_NOTES, self._notes)
+        context.links.on_change.append(self._forget_absent)
+        context.tasks.repeat("compare this host's members with their peers", self.compare, CHECK_SECONDS)
+        self._wake_soon = context.tasks.repeat("wake the members that are behind", self._wake, CHECK_SECONDS)
+
+    def start(self) -> None:
+        """Start looking for members whose files were replaced while the service was stopped."""
+        self._tasks.spawn(self._find_replaced())
 
     async def is_current(self) -> bool:
         """Check whether each member has its files, and all that its connected peers have. Raises Unavailable."""
@@ -137,7 +137,7 @@ class Comparison:
         is_locked = any(record.placement in each.locked for each in self._links.present.values())
         return identifier not in supervisor.failing and not is_locked
 
-    def _applied_by(self, record: Cluster) -> AppliedBy:
+    def applied_by(self, record: Cluster) -> AppliedBy:
         """Return what a member that starts must not vote against, even if other old copies are the first to connect."""
         notes = {
             peer.name: note

@@ -16,18 +16,14 @@ from msgspec.structs import replace
 
 from deploy.control import machine
 from deploy.control.fleet import conversion
-from deploy.control.fleet.control import Control
-from deploy.control.fleet.links import Links
-from deploy.control.fleet.loads import Loads
+from deploy.control.fleet.context import HostContext
 from deploy.control.fleet.placement import Capacity
 from deploy.control.fleet.repair import Repair
 from deploy.control.fleet.scaling import GATEWAYS_MIN, SIZE_MARGIN, Conditions, Scaler, sessions_to_shed, storage_count
 from deploy.control.fleet.state import MEMBERS, Node, Placement, Row, Slot
-from deploy.control.fleet.tasks import Tasks, log_failure
+from deploy.control.fleet.tasks import log_failure
 from deploy.control.service.channel import NodeLoad, StorageState
-from deploy.control.service.clusters import DATA_NAME, ClusterStore
-from deploy.control.service.settings import ServiceSettings
-from deploy.control.service.supervisor import Supervisor
+from deploy.control.service.clusters import DATA_NAME
 from deploy.server.admin.api import DrainOrder, send_admin_request
 
 logger = logging.getLogger(__name__)
@@ -44,35 +40,25 @@ class Growth:
         obstacles: Why running clusters that are large enough are not converted, by placement.
     """
 
-    def __init__(
-        self,
-        settings: ServiceSettings,
-        control: Control,
-        links: Links,
-        tasks: Tasks,
-        store: ClusterStore,
-        supervisor: Supervisor,
-        repair: Repair,
-        loads: Loads,
-    ) -> None:
+    def __init__(self, context: HostContext, repair: Repair) -> None:
         self.obstacles: dict[str, str] = {}
         self._active_at: dict[Node, float] = {}  # of the members of clusters that are converting
-        self._settings = settings
-        self._control = control
-        self._state = control.state
-        self._links = links
-        self._tasks = tasks
-        self._store = store
-        self._supervisor = supervisor
+        self._settings = context.settings
+        self._control = context.control
+        self._state = context.state
+        self._links = context.links
+        self._tasks = context.tasks
+        self._store = context.store
+        self._supervisor = context.supervisor
         self._repair = repair
-        self._loads = loads
+        self._loads = context.loads
         self._grown: list[Placement] = []
         self._scalers: dict[str, list[Scaler]] = {}
         self._holds: dict[str, asyncio.Task[None]] = {}
         self._find_grown(())
-        control.on_rows.append(self._find_grown)
-        tasks.repeat("scale the fleet's clusters", self._check, CHECK_SECONDS)
-        tasks.repeat("move sessions between nodes", self._shed, SHED_SECONDS)
+        context.control.on_rows.append(self._find_grown)
+        context.tasks.repeat("scale the fleet's clusters", self._check, CHECK_SECONDS)
+        context.tasks.repeat("move sessions between nodes", self._shed, SHED_SECONDS)
 
     async def _shed(self) -> None:
         for placement in self._grown:

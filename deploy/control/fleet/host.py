@@ -17,6 +17,7 @@ from deploy.control.fleet.audit_replication import AuditReplicator
 from deploy.control.fleet.clocks import FleetClock, wrong_clocks
 from deploy.control.fleet.commands import DRAIN, PUBLISH, STATUS, FleetStatus, HostStatus
 from deploy.control.fleet.comparison import Comparison, is_ready
+from deploy.control.fleet.context import HostContext
 from deploy.control.fleet.control import Control
 from deploy.control.fleet.growth import Growth
 from deploy.control.fleet.host_keys import JOIN, LINK, PROXY
@@ -53,7 +54,7 @@ from deploy.control.service.monitor import Monitor
 from deploy.control.service.named_clusters import NAME_TAG
 from deploy.control.service.operations import Records
 from deploy.control.service.settings import ServiceSettings
-from deploy.control.service.supervisor import Destinations, Supervisor
+from deploy.control.service.supervisor import Destinations, Hooks, Supervisor
 from deploy.control.service.tables import Tables
 from deploy.server.config import ConfigError
 from deploy.server.data.disk_space import default_reserve_bytes
@@ -96,7 +97,6 @@ class FleetHost:
         supervisor: Supervisor,
         lifecycle: Lifecycle,
         maintenance: Maintenance,
-        sockets: Sequence[machine.Socket],
         host_count: int = 0,
     ) -> None:
         self.on_certificates: Callable[[], None] = lambda: None
@@ -106,7 +106,10 @@ class FleetHost:
         self._settings = settings
         self._store = store
         self._supervisor = supervisor
+        self._lifecycle = lifecycle
         self._maintenance = maintenance
+
+        # The host must know who it is, and how to reach its fleet, before it may announce anything.
         key = settings.read_fleet_key()
         state = self._state = State(settings.directory, key)
         if not known_addresses(settings, state):
@@ -115,67 +118,93 @@ class FleetHost:
             raise refusal
         own = self._own = own_host(settings, may_move=state.is_alone)
         check_host_key(settings.directory, own.name, state)
+
+        # The parts of the context.
         trust, tasks = Trust(settings.directory, state), Tasks()
         self._tasks = tasks
+        self._faults = Faults(Path(settings.faults_file), ()) if settings.faults_file else None
+        network, host_clock = _surroundings(self._faults)
         presence = Presence(
             own.name, (own.address, own.port), shared_settings(settings), state.version, cores=machine.cores()
         )
-        network, host_clock = _surroundings(settings, tasks)
         links = self._links = Links(presence, trust.contexts, tasks, network, trust.refusal)
         self.clock = FleetClock(settings.directory, host_clock, state, links, tasks)
         control = self._control = Control(state, links, tasks, store.directory(SYSTEM) / DATA_NAME, store.accounts)
+        loads = self._loads = Loads(links, tasks, supervisor)
+        context = HostContext(settings, state, control, links, loads, tasks, store, supervisor)
+
+        # Quotas and the bill.
         self.tables: Tables = control
         store.accounts.clusters = state.clusters
         self.metering = Metering(settings, store, supervisor, lifecycle, control)
         exchange_usage(state, links, self.metering)
+
+        # Which hosts are trusted. New rows must reach `trust` before the nodes' credentials are derived from it.
         save_trust = tasks.repeat("store the hosts' admissions", trust.save)
         control.on_rows += [lambda _: trust.update(), lambda _: save_trust()]
         trust.on_change.append(lambda _: links.close_refused())
-        admission = self._admission = HostAdmission(settings, control, links, trust)
-        self._rotation = KeyRotation(settings.directory, control, links, tasks, self._is_system_steward)
-        self._nodes = LocalNodes(settings, control, links, tasks, store, supervisor, lifecycle, trust)
-        orders = MemberOrders(state, links, store)
-        self._repair = Repair(settings, control, links, tasks, store, supervisor, orders, self.metering.file_bytes)
-        self._comparison = Comparison(state, links, tasks, store, supervisor)
-        self._set_aside = SetAside(state, links, tasks, store, supervisor)
-        loads = self._loads = Loads(links, tasks, supervisor)
-        monitor = FleetMonitor(
-            store,
-            supervisor,
-            maintenance,
-            state,
-            links,
-            loads,
-            settings.api_url,
-            self._own_problems,
-            self._problems,
-            self._differences,
+        admission = self._admission = HostAdmission(context, trust)
+        self._rotation = KeyRotation(context, self._is_system_steward)
+
+        # The loops that keep this host's nodes, and the placements of which it is the steward, in order.
+        orders = MemberOrders(context)
+        self._nodes = LocalNodes(context, lifecycle, trust)
+        self._repair = Repair(context, orders, self.metering.file_bytes)
+        self._comparison = Comparison(context)
+        self._set_aside = SetAside(context)
+        self._takeover = Takeover(context, orders)
+        self._growth = Growth(context, self._repair)
+
+        # What the API and the backups need from the fleet.
+        self.monitor: Monitor = FleetMonitor(
+            context, maintenance, self._own_problems, self._problems, self._differences
         )
-        self.monitor: Monitor = monitor
-        self._registry = Registry(settings, control, links, store, loads, monitor)
+        self._registry = Registry(context, self.monitor)
         self.calls: Calls = self._registry
         self.records: Records = self._registry
         self.guard: Callable[[AwsService], AwsService] = self._registry.guard
+        self.override: Override = self._registry.override
         self.audit_replication: Replication = AuditReplicator(
             AuditStore(settings.directory, settings.audit_bytes_max), links, tasks
         )
-        self._state_backup = StateBackup(settings, control, links, tasks, self._is_steward, self._registry.save)
+        self._state_backup = StateBackup(context, self._is_steward, self._registry.save)
         self.backup_scope: BackupScope = self._state_backup
-        self.override: Override = self._registry.override
-        self._takeover = Takeover(state, links, tasks, supervisor, loads, orders)
-        self._growth = Growth(settings, control, links, tasks, store, supervisor, self._repair, loads)
-        proxy = self._proxy = Proxy(settings, control, links, tasks, store, supervisor, loads, trust.contexts[1])
+
+        # What arrives from clients and other hosts.
+        proxy = self._proxy = Proxy(context, trust.contexts[1])
         self.destinations: Destinations = proxy
         handlers = {LINK: trust.guard(links.endpoint.admit), PROXY: trust.guard(proxy.serve)}
         handlers[JOIN] = admission.tls, admission.serve_join
-        port = FleetPort(handlers, self._nodes.find, supervisor, tasks)
-        for each in sockets:
-            tasks.spawn(port.accept(each))
+        self._port = FleetPort(handlers, self._nodes.find, supervisor, tasks)
         self._serve_requests(links)
+
         self._publish_soon = tasks.repeat("publish this host's changes", self._publish, PUBLISH_SECONDS)
         self._nodes.on_new_directory = self._publish_soon
         control.on_rows.append(lambda _: self._connect())
-        links.on_change.append(tasks.stay_active)  # The presence changes with each commit, and with each demand.
+
+    def start(self, sockets: Sequence[machine.Socket]) -> None:
+        """Start the supervisor and all background work, accept other hosts on `sockets`, and connect to them."""
+        hooks = Hooks(
+            destinations=self._proxy,
+            admit=self.metering.admit,
+            limits=self.metering.limits,
+            applied_by=self._comparison.applied_by,
+            on_demand=self._nodes.announce_demand,
+            on_login=self._proxy.note_login,
+            on_metered=self.metering.note,
+            on_stream_message=self._lifecycle.streams.receive,
+        )
+        self._supervisor.start(hooks)
+
+        if self._faults is not None:
+            self._tasks.spawn(self._faults.run())
+        self._tasks.start()
+        self._comparison.start()
+        for each in sockets:
+            self._tasks.spawn(self._port.accept(each))
+
+        # The presence changes with each commit, and with each demand.
+        self._links.on_change.append(self._tasks.stay_active)
         self._connect()
 
     def _serve_requests(self, links: Links) -> None:
@@ -458,11 +487,9 @@ class FleetHost:
         return problems
 
 
-def _surroundings(settings: ServiceSettings, tasks: Tasks) -> tuple[Network, WallClock]:
+def _surroundings(faults: Faults | None) -> tuple[Network, WallClock]:
     """Return the host's network and clock, with any injected faults."""
     environment = machine.environment()
-    if not settings.faults_file:
+    if faults is None:
         return environment.network, environment.clock
-    faults = Faults(Path(settings.faults_file), ())
-    tasks.spawn(faults.run())
     return FaultyNetwork(environment.network, faults), SkewedClock(faults)

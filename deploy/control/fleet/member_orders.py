@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 
 from deploy.control import machine
-from deploy.control.fleet.links import Links, Unavailable
+from deploy.control.fleet.context import HostContext
+from deploy.control.fleet.links import Unavailable
 from deploy.control.fleet.nodes import member_setting
-from deploy.control.fleet.state import Node, Placement, State
-from deploy.control.service.clusters import DATA_NAME, ClusterStore
+from deploy.control.fleet.state import Node, Placement
+from deploy.control.service.clusters import DATA_NAME
 from deploy.server.admin.api import MemberChange, MemberOrder, send_admin_request
 from journal.channel import Kind
 
@@ -21,11 +22,11 @@ _ORDER = Kind[tuple[str, str, MemberOrder], bool]("member order")
 class MemberOrders:
     """Sends and serves the orders of one host. Methods raise Unavailable on a timeout, or if the placement changes."""
 
-    def __init__(self, state: State, links: Links, store: ClusterStore) -> None:
-        self._state = state
-        self._links = links
-        self._store = store
-        links.serve(_ORDER, self._serve)
+    def __init__(self, context: HostContext) -> None:
+        self._state = context.state
+        self._links = context.links
+        self._store = context.store
+        context.links.serve(_ORDER, self._serve)
 
     async def send(self, placement: Placement, change: MemberChange, node: Node, successor: str = "") -> None:
         """Offer a change to each member until the leader has committed it."""

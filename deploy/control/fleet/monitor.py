@@ -12,16 +12,15 @@ from itertools import product
 import msgspec
 
 from deploy.control import machine
-from deploy.control.fleet.links import Body, Links, Result, Unavailable
-from deploy.control.fleet.loads import Loads
+from deploy.control.fleet.context import HostContext
+from deploy.control.fleet.links import Body, Result, Unavailable
 from deploy.control.fleet.scaling import lacks_replicas
-from deploy.control.fleet.state import Host, Node, Placement, State
+from deploy.control.fleet.state import Host, Node, Placement
 from deploy.control.service.backups import Backup
-from deploy.control.service.clusters import SYSTEM, Cluster, ClusterStore
+from deploy.control.service.clusters import SYSTEM, Cluster
 from deploy.control.service.maintenance import Maintenance
 from deploy.control.service.monitor import NODE_SECONDS_MAX, Monitor, NodeReport, Sample
 from deploy.control.service.operations import Response
-from deploy.control.service.supervisor import Supervisor
 from deploy.control.service.wake_file import ScrubNote
 from journal.channel import Kind
 
@@ -55,31 +54,26 @@ class FleetMonitor(Monitor):
 
     def __init__(
         self,
-        store: ClusterStore,
-        supervisor: Supervisor,
+        context: HostContext,
         maintenance: Maintenance,
-        state: State,
-        links: Links,
-        loads: Loads,
-        console_url: str,
         own_problems: Callable[[], Awaitable[list[str]]],
         fleet_problems: Callable[[], list[str]],
         differences: Callable[[bool], Awaitable[list[str]]],
     ) -> None:
-        super().__init__(store, supervisor, maintenance)
-        self._state = state
-        self._links = links
-        self._loads = loads
-        self._console_url = console_url
+        super().__init__(context.store, context.supervisor, maintenance)
+        self._state = context.state
+        self._links = context.links
+        self._loads = context.loads
+        self._console_url = context.settings.api_url
         self._own_problems = own_problems
         self._fleet_problems = fleet_problems
         self._differences = differences
         self._reports: dict[str, HostReport] = {}
         self._surveying, self._surveyed_at = asyncio.Lock(), 0.0
-        links.serve(_ECHO, lambda body: asyncio.sleep(0, body))
-        links.serve(SCRUB, maintenance.scrub_notes)
-        links.serve(_HOST_REPORT, self._host_report)
-        links.serve(_NODE_REPORT, self.node_report)
+        context.links.serve(_ECHO, lambda body: asyncio.sleep(0, body))
+        context.links.serve(SCRUB, maintenance.scrub_notes)
+        context.links.serve(_HOST_REPORT, self._host_report)
+        context.links.serve(_NODE_REPORT, self.node_report)
 
     async def overview(self, listing: Response, *, is_operator: bool) -> Response:
         """Add the regions, and each cluster's members and backup. Only an operator gets hosts and their problems."""

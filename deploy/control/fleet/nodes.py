@@ -12,19 +12,17 @@ from collections.abc import Callable, Sequence
 from msgspec.structs import replace
 
 from deploy.control import machine
-from deploy.control.fleet.control import Control
+from deploy.control.fleet.context import HostContext
 from deploy.control.fleet.host_keys import fingerprint
-from deploy.control.fleet.links import Links
 from deploy.control.fleet.placement import new_placement, with_node
 from deploy.control.fleet.registry import with_peers
 from deploy.control.fleet.state import ADMISSIONS, Changes, Host, Node, Placement, Row, State
-from deploy.control.fleet.tasks import EXPECTED, Tasks
+from deploy.control.fleet.tasks import EXPECTED
 from deploy.control.fleet.trust import Trust
 from deploy.control.service.clusters import (
     DATA_NAME,
     SYSTEM,
     Cluster,
-    ClusterStore,
     Membership,
     PeerCluster,
     cluster_of,
@@ -33,7 +31,6 @@ from deploy.control.service.lifecycle import Lifecycle
 from deploy.control.service.recovery_points import POINTS
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.streams import StreamReport
-from deploy.control.service.supervisor import Supervisor
 from deploy.control.service.wake_file import DIFFERS_NAME
 from deploy.server.config import MemberSetting
 from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT, AccessKeys
@@ -69,31 +66,21 @@ def adoption(record: Cluster, host: str, settings: ServiceSettings, member_count
 class LocalNodes:
     """The nodes on this host: their records, and the holds that other hosts have on them."""
 
-    def __init__(
-        self,
-        settings: ServiceSettings,
-        control: Control,
-        links: Links,
-        tasks: Tasks,
-        store: ClusterStore,
-        supervisor: Supervisor,
-        lifecycle: Lifecycle,
-        trust: Trust,
-    ) -> None:
+    def __init__(self, context: HostContext, lifecycle: Lifecycle, trust: Trust) -> None:
         self.held: dict[str, float] = {}  # since when, on the monotonic clock
         self.has_outdated_keys = False  # the latest attempt to store them has failed or is overdue
         self.on_new_directory: Callable[[], None] = lambda: None  # `contributions` has one to record
-        self._settings = settings
+        self._settings = context.settings
         self._trust = trust
-        self._state = control.state
-        self._links = links
-        self._tasks = tasks
-        self._store = store
-        self._supervisor = supervisor
+        self._state = context.state
+        self._links = context.links
+        self._tasks = context.tasks
+        self._store = context.store
+        self._supervisor = context.supervisor
         self._lifecycle = lifecycle
-        self._keys = AccessKeys(settings.access_keys_file)
+        self._keys = AccessKeys(context.settings.access_keys_file)
         self._identifiers: dict[str, set[str]] = {}  # by placement
-        for record in store.all():
+        for record in context.store.all():
             # A single node that the state does not know is adopted, whichever placement it had in an earlier fleet.
             is_placed = record.membership is not None or record.placement in self._state.placements
             self._identifiers.setdefault(record.placement if is_placed else "", set()).add(record.identifier)
@@ -102,15 +89,13 @@ class LocalNodes:
         self._are_keys_stale = True
         self._unapplied: set[str] = set()
         self._draining: set[str] = set()  # identifiers
-        self._wake = tasks.repeat("update this host's clusters", self._apply)
-        control.on_rows.append(self._on_rows)
+        self._wake = context.tasks.repeat("update this host's clusters", self._apply)
+        context.control.on_rows.append(self._on_rows)
         trust.on_change.append(self._on_trust)
-        links.on_change.append(self._hold)
-        links.serve(RETIRE, self._retire)
-        supervisor.on_demand = self._announce_demand
-        self._announce_demand()  # the supervisor may already have restarted the nodes that were killed
+        context.links.on_change.append(self._hold)
+        context.links.serve(RETIRE, self._retire)
         lifecycle.on_cloned = self._on_cloned
-        lifecycle.streams.save = lambda sender, report: control.change(lambda: self._reported(sender, report))
+        lifecycle.streams.save = lambda sender, report: context.control.change(lambda: self._reported(sender, report))
 
     def find(self, server_name: str) -> str | None:
         """Return the identifier of the node that other nodes reach under a TLS server name."""
@@ -218,7 +203,8 @@ class LocalNodes:
             if (streams := report.apply(each.streams)) != each.streams
         }
 
-    def _announce_demand(self) -> None:
+    def announce_demand(self) -> None:
+        """Tell all hosts which placements have demand here, so that they hold their nodes of those."""
         records = filter(None, map(self._store.get, self._supervisor.demanded))
         self._links.announce(demanded=frozenset(record.placement for record in records) - {"", SYSTEM})
 

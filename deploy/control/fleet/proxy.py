@@ -19,17 +19,14 @@ from collections.abc import Callable, Iterator
 import msgspec
 
 from deploy.control import machine
-from deploy.control.fleet.control import Control
+from deploy.control.fleet.context import HostContext
 from deploy.control.fleet.host_keys import PROXY
-from deploy.control.fleet.links import Links, Unavailable
-from deploy.control.fleet.loads import Loads
+from deploy.control.fleet.links import Unavailable
 from deploy.control.fleet.state import Node
-from deploy.control.fleet.tasks import Tasks
 from deploy.control.service.channel import BUSY_SHARES, Client
-from deploy.control.service.clusters import Cluster, ClusterStore, cluster_of, peer_endpoint
+from deploy.control.service.clusters import Cluster, cluster_of, peer_endpoint
 from deploy.control.service.proxy_slots import ProxySlots
-from deploy.control.service.settings import ServiceSettings
-from deploy.control.service.supervisor import Supervisor, not_active
+from deploy.control.service.supervisor import not_active
 from frontend.errors import SqlError
 from journal.channel import Kind
 from journal.frames import read_frame, write_frame
@@ -56,31 +53,21 @@ class Proxy:
         caught_up: Set once the host knows the revocations that it missed while stopped. Proxied clients wait for it.
     """
 
-    def __init__(
-        self,
-        settings: ServiceSettings,
-        control: Control,
-        links: Links,
-        tasks: Tasks,
-        store: ClusterStore,
-        supervisor: Supervisor,
-        loads: Loads,
-        tls: ssl.SSLContext,
-    ) -> None:
+    def __init__(self, context: HostContext, tls: ssl.SSLContext) -> None:
         self.caught_up = asyncio.Event()
-        self.accounts = store.accounts
-        self._settings = settings
-        self._control = control
-        self._state = control.state
-        self._links = links
-        self._tasks = tasks
-        self._store = store
-        self._supervisor = supervisor
-        self._loads = loads
+        self.accounts = context.store.accounts
+        self._settings = context.settings
+        self._control = context.control
+        self._state = context.state
+        self._links = context.links
+        self._tasks = context.tasks
+        self._store = context.store
+        self._supervisor = context.supervisor
+        self._loads = context.loads
         self._tls = tls
         self._connecting = asyncio.Semaphore(CONNECTING_MAX)
         self._refreshed: asyncio.Event | None = None  # set when the next refresh has ended
-        self._request_refresh = tasks.repeat("read the status of a new cluster", self._refresh)
+        self._request_refresh = context.tasks.repeat("read the status of a new cluster", self._refresh)
         self._count_max = machine.descriptor_limit() // 8
         stalled_max = min(STALLED_MAX, self._count_max // 2)
         self._stalled = PendingConnections(stalled_max, stalled_max, math.inf)
@@ -88,12 +75,13 @@ class Proxy:
         hint = "Try again later, or raise the service's limit on open files."
         self._slots = ProxySlots("proxied connections", self._count_max, hint)
         self._logins: dict[_Login, Callable[[], None]] = {}  # what to do when a proxied client logs in
-        supervisor.on_login = self._note_login
-        links.serve(_LOGGED_IN, self._serve_login)
+        context.links.serve(_LOGGED_IN, self._serve_login)
         self._targets: dict[Callable[[], None], Node] = {}  # by the function that ends a connection to them
-        links.endpoint.serve(_CANCEL, lambda _, key, __: supervisor.cancel(*key))
-        links.on_change.append(self._drop_orphans)
-        links.on_change.append(tasks.repeat("end the connections to failed nodes", self._drop_replaced, CHECK_SECONDS))
+        context.links.endpoint.serve(_CANCEL, lambda _, key, __: context.supervisor.cancel(*key))
+        context.links.on_change.append(self._drop_orphans)
+        context.links.on_change.append(
+            context.tasks.repeat("end the connections to failed nodes", self._drop_replaced, CHECK_SECONDS)
+        )
 
     def offer(self, identifier: str, client: machine.Socket, message: Client) -> bool:
         """Pass a client to a node on this host if that needs no waiting, and return whether it was passed."""
@@ -286,7 +274,8 @@ class Proxy:
                 if self._logins.get(key) is on_login:
                     del self._logins[key]
 
-    def _note_login(self, identifier: str, address: str, port: int) -> None:
+    def note_login(self, identifier: str, address: str, port: int) -> None:
+        """Note that the client with this address and port has logged in to a node. It may not be a proxied one."""
         if (on_login := self._logins.pop((identifier, address, port), None)) is not None:
             on_login()
 
@@ -295,7 +284,7 @@ class Proxy:
             await self._links.call(host, _LOGGED_IN, login)
 
     async def _serve_login(self, login: _Login) -> bool:
-        self._note_login(*login)
+        self.note_login(*login)
         return True
 
     @contextlib.contextmanager

@@ -35,6 +35,7 @@ async def recover(settings: ServiceSettings) -> None:
         control = Control(state, links, tasks, settings.directory, Accounts(settings, state.clusters))
         control.on_rows.append(lambda _: trust.update())
         control.on_rows.append(lambda _: links.connect_to(known_addresses(settings, state)))
+        tasks.start()
         links.connect_to(known_addresses(settings, state))
         with contextlib.suppress(Unavailable):  # meanwhile, the copy catches up with the hosts that answer
             await control.refresh()

@@ -10,19 +10,18 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from deploy.control.fleet.control import Control, DiskFull
-from deploy.control.fleet.links import Links, Unavailable
-from deploy.control.fleet.loads import Loads
+from deploy.control.fleet.context import HostContext
+from deploy.control.fleet.control import DiskFull
+from deploy.control.fleet.links import Unavailable
 from deploy.control.fleet.placement import Capacity, choose, new_placement, with_node, zone_count
 from deploy.control.fleet.state import MEMBERS, Changes, Placement, Slot
 from deploy.control.service import model
 from deploy.control.service.api import AwsService
-from deploy.control.service.clusters import Cluster, ClusterStore, new_identifier
+from deploy.control.service.clusters import Cluster, new_identifier
 from deploy.control.service.model import ApiError, invalid, over_quota
 from deploy.control.service.monitor import Monitor
 from deploy.control.service.named_clusters import Condition, NamedClusters
 from deploy.control.service.operations import Caller, Operations, Response, RestoreCluster
-from deploy.control.service.settings import ServiceSettings
 from frontend.wire.auth.access_keys import AccessKey
 from journal.channel import Kind
 
@@ -48,26 +47,18 @@ def with_peers(record: Cluster, member_count: int) -> tuple[list[Cluster], list[
 class Registry:
     """Implements the service's `api.Calls`, `operations.Records` and `named_clusters.Hosts` on the control state."""
 
-    def __init__(
-        self,
-        settings: ServiceSettings,
-        control: Control,
-        links: Links,
-        store: ClusterStore,
-        loads: Loads,
-        monitor: Monitor,
-    ) -> None:
-        self.accounts = store.accounts
-        self._settings = settings
-        self._control = control
-        self._state = control.state
-        self._links = links
-        self._store = store
-        self._loads = loads
-        operations_in = functools.cache(lambda region: Operations(replace(settings, region=region), self))
-        self._operations = NamedClusters(settings, self, self, operations_in, monitor)
+    def __init__(self, context: HostContext, monitor: Monitor) -> None:
+        self.accounts = context.store.accounts
+        self._settings = context.settings
+        self._control = context.control
+        self._state = context.state
+        self._links = context.links
+        self._store = context.store
+        self._loads = context.loads
+        operations_in = functools.cache(lambda region: Operations(replace(context.settings, region=region), self))
+        self._operations = NamedClusters(context.settings, self, self, operations_in, monitor)
         self._operations_in = operations_in
-        links.serve(_ASLEEP, store.asleep_seconds)
+        context.links.serve(_ASLEEP, context.store.asleep_seconds)
 
     @property
     def regions(self) -> set[str]:

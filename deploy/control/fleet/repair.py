@@ -18,16 +18,13 @@ from functools import partial
 from msgspec.structs import replace
 
 from deploy.control import machine
-from deploy.control.fleet.control import Control
-from deploy.control.fleet.links import Links
+from deploy.control.fleet.context import HostContext
 from deploy.control.fleet.member_orders import MemberOrders
 from deploy.control.fleet.nodes import RETIRE
 from deploy.control.fleet.placement import Capacity, emptied, plan, to_evict, with_voter
 from deploy.control.fleet.state import Changes, Node, Placement
-from deploy.control.fleet.tasks import Tasks, log_failure
-from deploy.control.service.clusters import SYSTEM, Cluster, ClusterStore, Failure
-from deploy.control.service.settings import ServiceSettings
-from deploy.control.service.supervisor import Supervisor
+from deploy.control.fleet.tasks import log_failure
+from deploy.control.service.clusters import SYSTEM, Cluster, Failure
 
 logger = logging.getLogger(__name__)
 
@@ -52,27 +49,17 @@ class Repair:
             No member is replaced then, except at an operator's request.
     """
 
-    def __init__(
-        self,
-        settings: ServiceSettings,
-        control: Control,
-        links: Links,
-        tasks: Tasks,
-        store: ClusterStore,
-        supervisor: Supervisor,
-        orders: MemberOrders,
-        file_bytes: Callable[[str], int],
-    ) -> None:
+    def __init__(self, context: HostContext, orders: MemberOrders, file_bytes: Callable[[str], int]) -> None:
         self._file_bytes = file_bytes
         self.lost: frozenset[str] = frozenset()
         self.is_paused = False
-        self._lost_seconds = settings.host_lost_seconds
-        self._control = control
-        self._state = control.state
-        self._links = links
-        self._tasks = tasks
-        self._store = store
-        self._supervisor = supervisor
+        self._lost_seconds = context.settings.host_lost_seconds
+        self._control = context.control
+        self._state = context.state
+        self._links = context.links
+        self._tasks = context.tasks
+        self._store = context.store
+        self._supervisor = context.supervisor
         self._orders = orders
         self._silent_since: dict[str, float] = {}
         self._running: set[str] = set()
@@ -82,8 +69,8 @@ class Repair:
         self._wake_counts: Counter[str] = Counter()
         self._failing_since: dict[tuple[str, str], float] = {}  # by host and placement
         self._broken: set[tuple[str, str]] = set()  # those that are damaged, or have failed for `host_lost_seconds`
-        tasks.repeat("check the fleet's clusters", self._check, CHECK_SECONDS)
-        tasks.repeat("choose a member to move off this host", self._evict, PAUSE_SECONDS)
+        context.tasks.repeat("check the fleet's clusters", self._check, CHECK_SECONDS)
+        context.tasks.repeat("choose a member to move off this host", self._evict, PAUSE_SECONDS)
 
     def steward(self, placement: Placement) -> Node | None:
         """Return this host's member of a placement if this host is its steward."""

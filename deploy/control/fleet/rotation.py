@@ -14,19 +14,17 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from pathlib import Path
 
 from msgspec.structs import replace
 
 from deploy.control import machine
 from deploy.control.fleet.admission import absent, removal
 from deploy.control.fleet.commands import ROTATE, ROTATION_STAGE
-from deploy.control.fleet.control import Control
+from deploy.control.fleet.context import HostContext
 from deploy.control.fleet.host_keys import HostKey, fingerprint
-from deploy.control.fleet.links import Links, Unavailable
+from deploy.control.fleet.links import Unavailable
 from deploy.control.fleet.origins import ORIGINS, doubted
 from deploy.control.fleet.state import ADMISSIONS, ROTATION_KEY, Changes, Rotation
-from deploy.control.fleet.tasks import Tasks
 from deploy.control.service.audit import record_action
 from deploy.control.service.fleet_keys import KEY_BYTES, key_id
 from deploy.control.service.named_clusters import owner_verifier
@@ -45,16 +43,14 @@ _LISTED_MAX = 10
 class KeyRotation:
     """Serves `boreal fleet rotate`, and carries out its stages while `is_in_charge` is true."""
 
-    def __init__(
-        self, directory: Path, control: Control, links: Links, tasks: Tasks, is_in_charge: Callable[[], bool]
-    ) -> None:
-        self._directory = directory
-        self._control = control
-        self._state = control.state
+    def __init__(self, context: HostContext, is_in_charge: Callable[[], bool]) -> None:
+        self._directory = context.settings.directory
+        self._control = context.control
+        self._state = context.state
         self._is_in_charge = is_in_charge
-        links.serve(ROTATE, self._rotate)
-        links.serve(ROTATION_STAGE, self._stage)
-        tasks.repeat("continue the rotation of the fleet's key", self._advance, CHECK_SECONDS)
+        context.links.serve(ROTATE, self._rotate)
+        context.links.serve(ROTATION_STAGE, self._stage)
+        context.tasks.repeat("continue the rotation of the fleet's key", self._advance, CHECK_SECONDS)
 
     def warnings(self) -> list[str]:
         """Return what the disk of a removed host, or an earlier fleet.key, still gives access to."""

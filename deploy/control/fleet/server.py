@@ -170,9 +170,9 @@ async def serve_host(
         supervisor = Supervisor(settings, store)
         lifecycle = Lifecycle(settings, store, supervisor, StreamHost(settings, store, supervisor))
         maintenance = Maintenance(settings, store, supervisor)
-        fleet = FleetHost(settings, store, supervisor, lifecycle, maintenance, sockets.fleet, host_count)
+        fleet = FleetHost(settings, store, supervisor, lifecycle, maintenance, host_count)
         closing.push_async_callback(fleet.close)
-        supervisor.destinations = fleet.destinations
+        fleet.start(sockets.fleet)
         calls, metering = fleet.calls, fleet.metering
 
         # The process needs its trusted time before anything is dated or deleted.

@@ -14,11 +14,10 @@ import contextlib
 import logging
 from pathlib import Path
 
-from deploy.control.fleet.links import Links, Unavailable
-from deploy.control.fleet.state import Placement, State
-from deploy.control.fleet.tasks import Tasks
-from deploy.control.service.clusters import DATA_NAME, ClusterStore
-from deploy.control.service.supervisor import Supervisor
+from deploy.control.fleet.context import HostContext
+from deploy.control.fleet.links import Unavailable
+from deploy.control.fleet.state import Placement
+from deploy.control.service.clusters import DATA_NAME
 from deploy.control.service.wake_file import DIFFERS_NAME, read_history, read_wake_time, write_note
 from deploy.server.admin.api import Containment, fetch_containment
 from journal.channel import Kind
@@ -34,15 +33,15 @@ _CONTAINS = Kind[tuple[str, ChainEnd], Containment]("contains")
 class SetAside:
     """Decides on the directories that `ClusterStore.set_aside` has made."""
 
-    def __init__(self, state: State, links: Links, tasks: Tasks, store: ClusterStore, supervisor: Supervisor) -> None:
-        self._state = state
-        self._links = links
-        self._store = store
-        self._supervisor = supervisor
+    def __init__(self, context: HostContext) -> None:
+        self._state = context.state
+        self._links = context.links
+        self._store = context.store
+        self._supervisor = context.supervisor
         self._unknown: set[Path] = set()
         self._contained: set[Path] = set()
-        links.serve(_CONTAINS, self._serve_contains)
-        tasks.repeat("check the files of removed members", self._check, CHECK_SECONDS)
+        context.links.serve(_CONTAINS, self._serve_contains)
+        context.tasks.repeat("check the files of removed members", self._check, CHECK_SECONDS)
 
     def differing(self) -> list[Path]:
         """Return the directories, set aside or not yet, that have commits which their clusters lack."""

@@ -23,10 +23,9 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
 
 from deploy.control import machine
-from deploy.control.fleet.control import Control
-from deploy.control.fleet.links import Links
+from deploy.control.fleet.context import HostContext
 from deploy.control.fleet.state import Host, Row
-from deploy.control.fleet.tasks import EXPECTED, Tasks
+from deploy.control.fleet.tasks import EXPECTED
 from deploy.control.service.clusters import Cluster
 from deploy.control.service.fleet_keys import FleetKeys
 from deploy.control.service.recovery_points import POINTS
@@ -127,28 +126,22 @@ class StateBackup:
     """Implements `BackupScope`."""
 
     def __init__(
-        self,
-        settings: ServiceSettings,
-        control: Control,
-        links: Links,
-        tasks: Tasks,
-        is_steward: Callable[[Cluster], bool],
-        save: Callable[[Cluster], Awaitable[None]],
+        self, context: HostContext, is_steward: Callable[[Cluster], bool], save: Callable[[Cluster], Awaitable[None]]
     ) -> None:
         self.error = ""
-        self.tables: Tables = control
-        self._settings = settings
-        self._control = control
-        self._state = control.state
-        self._links = links
+        self.tables: Tables = context.control
+        self._settings = context.settings
+        self._control = context.control
+        self._state = context.state
+        self._links = context.links
         self._is_steward = is_steward
         self._save = save
         self._threads = machine.thread_pool(4)
         self._written: object = None
         self._checked: object = None
-        if settings.backup_target:
-            wake = tasks.repeat("back up the fleet's state", self._keep_current, 1.0)
-            control.on_rows.append(lambda _: wake())
+        if context.settings.backup_target:
+            wake = context.tasks.repeat("back up the fleet's state", self._keep_current, 1.0)
+            context.control.on_rows.append(lambda _: wake())
 
     def clusters(self) -> Iterable[Cluster]:
         """Return the clusters of all regions."""

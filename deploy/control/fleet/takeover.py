@@ -13,14 +13,12 @@ import logging
 from collections.abc import Iterator
 
 from deploy.control import machine
-from deploy.control.fleet.links import Links
-from deploy.control.fleet.loads import Loads
+from deploy.control.fleet.context import HostContext
 from deploy.control.fleet.member_orders import MemberOrders
 from deploy.control.fleet.placement import with_voter
-from deploy.control.fleet.state import Changes, Node, Placement, State
-from deploy.control.fleet.tasks import RETRY_SECONDS, Tasks, log_failure
+from deploy.control.fleet.state import Changes, Node, Placement
+from deploy.control.fleet.tasks import RETRY_SECONDS, log_failure
 from deploy.control.service.clusters import cluster_of
-from deploy.control.service.supervisor import Supervisor
 
 logger = logging.getLogger(__name__)
 
@@ -36,19 +34,17 @@ STOP_SECONDS_MAX = 10.0
 class Takeover:
     """The part of one host in the takeovers of its region."""
 
-    def __init__(
-        self, state: State, links: Links, tasks: Tasks, supervisor: Supervisor, loads: Loads, orders: MemberOrders
-    ) -> None:
-        self._state = state
-        self._links = links
-        self._tasks = tasks
-        self._supervisor = supervisor
-        self._loads = loads
+    def __init__(self, context: HostContext, orders: MemberOrders) -> None:
+        self._state = context.state
+        self._links = context.links
+        self._tasks = context.tasks
+        self._supervisor = context.supervisor
+        self._loads = context.loads
         self._orders = orders
         self._heard_at: dict[str, float] = {}  # by host
         self._useless_since: dict[Node, float] = {}
         self._running: set[str] = set()
-        tasks.repeat("check the voters of this region", self._check, CHECK_SECONDS)
+        context.tasks.repeat("check the voters of this region", self._check, CHECK_SECONDS)
 
     def changes(self) -> Changes:
         """Return the placements that do not show yet that a node on this host is its region's voter."""

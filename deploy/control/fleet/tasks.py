@@ -24,12 +24,21 @@ RESTING_SECONDS = 60.0
 
 
 class Tasks:
-    """Tasks that end together."""
+    """Tasks that end together. The steps that `repeat` has registered also begin together, at `start`."""
 
     def __init__(self) -> None:
         self._running: set[asyncio.Task[None]] = set()
+        self._steps: list[Callable[[], Coroutine[Any, Any, None]]] = []
+        self._has_started = False
         self._active_until = math.inf
         self._resting: set[asyncio.Event] = set()  # each wakes a periodic step that is waiting for `RESTING_SECONDS`
+
+    def start(self) -> None:
+        """Start the repeated steps, in the order of their registration."""
+        assert not self._has_started
+        self._has_started = True
+        for run in self._steps:
+            self.spawn(run())
 
     def stay_active(self) -> None:
         """Note that there may be work. After the first call, periodic steps slow down unless further calls follow."""
@@ -47,11 +56,12 @@ class Tasks:
     def repeat(
         self, what: str, step: Callable[[], Awaitable[object]], seconds: float | None = None
     ) -> Callable[[], None]:
-        """Run `step` now, after each call of the returned function, after a failure, and every `seconds` if given.
+        """Have `step` run at `start`, after each call of the returned function, after a failure, and every `seconds`.
 
         Args:
             what: Completes "could not …" in the log, which does not repeat an error.
         """
+        assert not self._has_started, "the step would never run"
         wanted = asyncio.Event()
 
         async def run() -> None:
@@ -69,7 +79,7 @@ class Tasks:
                 logged = ""
                 await self._wait(wanted, seconds)
 
-        self.spawn(run())
+        self._steps.append(run)
         return wanted.set
 
     async def _wait(self, wanted: asyncio.Event, seconds: float | None) -> None:

@@ -91,10 +91,10 @@ class Metering:
         self._disk_bytes, self._local_bytes, self._stored_bytes = Counter[str](), Counter[str](), Counter[str]()
         self._room_bytes, self._measure_at = UNLIMITED, 0.0
         self._is_wanted, self._measuring = asyncio.Event(), asyncio.Lock()
-        supervisor.on_metered, supervisor.limits, supervisor.admit = self._note, self.limits, self._admit
         lifecycle.require_room = self._require_room
 
-    def _note(self, record: Cluster, metered: Metered) -> None:
+    def note(self, record: Cluster, metered: Metered) -> None:
+        """Take the report of a node on this host."""
         if record.identifier != SYSTEM:
             self._metered[record.identifier] = metered
             self._is_wanted.set()
@@ -263,7 +263,8 @@ class Metering:
         keys = {each.journal_key for each in here if each.owner == account}
         return keys.union(key for key, use in self._uses(account) if use.is_awake)
 
-    def _admit(self, record: Cluster) -> None:
+    def admit(self, record: Cluster) -> None:
+        """Raise SqlError 53300 if a quota does not allow a client to wake this node."""
         if refusal := self._awake_refusal(record):
             raise SqlError("53300", refusal, hint=HINT)
 

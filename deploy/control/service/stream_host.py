@@ -48,7 +48,7 @@ class StreamHost:
         self._supervisor = supervisor
         self._tasks: dict[tuple[str, str], asyncio.Task[None]] = {}
         self._sts_threads = machine.thread_pool(STS_CALLS_MAX)  # a silent STS must not block the threads that save
-        supervisor.on_stream_message = self._receive
+        self._is_stopped = False
 
     def follow(self, old: Cluster | None, new: Cluster) -> None:
         """Pass a saved record on to its node, and keep that awake while a stream is CREATING or DELETING."""
@@ -61,7 +61,7 @@ class StreamHost:
 
     async def stop(self) -> None:
         """Cancel all work. The next start of the service resumes it."""
-        self._supervisor.on_stream_message = lambda *_: None
+        self._is_stopped = True
         for task in self._tasks.values():
             task.cancel()
         await asyncio.gather(*self._tasks.values(), return_exceptions=True)
@@ -99,8 +99,9 @@ class StreamHost:
             if not self._is_changing(identifier):
                 return
 
-    def _receive(self, identifier: str, message: StreamReport | GrantWanted) -> None:
-        if (cluster := self._store.get(identifier)) is None:
+    def receive(self, identifier: str, message: StreamReport | GrantWanted) -> None:
+        """Start the work that a node's message asks for, unless `stop` has been called."""
+        if self._is_stopped or (cluster := self._store.get(identifier)) is None:
             return
         if isinstance(message, StreamReport):
             self._spawn(cluster, "save the status of a stream", lambda: self.save(cluster, message), PAUSE_SECONDS)

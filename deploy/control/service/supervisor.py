@@ -166,22 +166,39 @@ class Destinations(Protocol):
         """Return the reason why a cluster's clients could not work through this host, or None."""
 
 
+@dataclass(frozen=True)
+class Hooks:
+    """What a supervisor asks of the parts that build on it, and what it tells them. The defaults do nothing.
+
+    Attributes:
+        destinations: Where the sessions go that leave a node. None means the supervisor's own nodes.
+        admit: Raises SqlError if a quota does not allow a client to wake a node.
+        limits, applied_by: Return these fields of `Start` for a node that starts.
+        on_demand: Called after `Supervisor.demanded` has changed.
+        on_login: Called with the identifier of a node, and the address and port of a client that has logged in.
+        on_metered: Called with the usage that a node has reported.
+        on_stream_message: Called with the identifier of a node and a message that it has sent about its streams.
+    """
+
+    destinations: Destinations | None = None
+    admit: Callable[[Cluster], None] = lambda _: None
+    limits: Callable[[Cluster], Limits] = lambda _: Limits()
+    applied_by: Callable[[Cluster], AppliedBy] = lambda _: ()
+    on_demand: Callable[[], None] = lambda: None
+    on_login: Callable[[str, str, int], None] = lambda *_: None
+    on_metered: Callable[[Cluster, Metered], None] = lambda *_: None
+    on_stream_message: Callable[[str, StreamReport | GrantWanted], None] = lambda *_: None
+
+
 class Supervisor:
-    """The processes of all clusters. The constructor schedules the wake-ups that the previous service left behind.
+    """The processes of all clusters.
 
     Attributes:
         failing: The identifiers of the nodes that have failed repeatedly, and have not run well since.
         crashing: Those of `failing` whose last process ended while it served clients, so SQL may be the cause.
         unfit: Those of `failing` that are never started again, because the other members reject their files.
-        applied_by: Returns `ReplicaSettings.applied_by` for a node that starts.
         locked: The identifiers of the nodes that have not started since their KMS key was inaccessible.
         demanded: The identifiers of the local nodes that have demand.
-        destinations: Where the sessions go that leave a node.
-        on_demand: Called after `demanded` has changed.
-        on_login: Called with the identifier of a node, and the address and port of a client that has logged in.
-        on_stream_message: Called with the identifier of a node and a message that it has sent about its streams.
-        on_metered, limits: Take the usage of a node, and return the limits of one that starts.
-        admit: Raises SqlError if a quota does not allow a client to wake a node.
     """
 
     def __init__(self, settings: ServiceSettings, store: ClusterStore) -> None:
@@ -192,15 +209,9 @@ class Supervisor:
         self._clusters: dict[str, _Cluster] = {}
         self._processes: dict[int, _Process] = {}  # by number
         self._forwarders: dict[_Process, str] = {}  # with the `name` for `end_forwarders`
-        self.destinations: Destinations = self
+        self._hooks = Hooks()
         self.demanded: frozenset[str] = frozenset()
-        self.on_demand: Callable[[], None] = lambda: None
-        self.on_stream_message: Callable[[str, StreamReport | GrantWanted], None] = lambda *_: None
-        self.on_login: Callable[[str, str, int], None] = lambda *_: None
         self.accounts = store.accounts
-        self.on_metered: Callable[[Cluster, Metered], None] = lambda *_: None
-        self.limits: Callable[[Cluster], Limits] = lambda _: Limits()
-        self.admit: Callable[[Cluster], None] = lambda _: None
         self._held: frozenset[str] = frozenset()
         self._removed: dict[str, Cluster] = {}
         self._others_stopped_at = machine.uptime_seconds()
@@ -210,14 +221,18 @@ class Supervisor:
         members = [each.identifier for each in store.all() if each.membership is not None]
         self.unfit = {each for each in members if is_unfit(store.directory(each))}
         self.failing, self.crashing = set(self.unfit), set[str]()
-        self.applied_by: Callable[[Cluster], AppliedBy] = lambda record: ()
         self.locked: set[str] = set()
         self._last_number = 0
         self._next_start_at = 0.0
         self._timer: asyncio.Handle | None = None
         self._bytes_max = max(settings.awake_bytes_max or machine.memory_bytes() // 2, STARTING_BYTES)
-        for record in store.all():
-            if (wake_at := read_wake_time(store.directory(record.identifier))) is not None:
+
+    def start(self, hooks: Hooks) -> None:
+        """Schedule the wake-ups that the previous service left behind. No node may have been asked for yet."""
+        assert not self._clusters
+        self._hooks = hooks
+        for record in self._store.all():
+            if (wake_at := read_wake_time(self._store.directory(record.identifier))) is not None:
                 if not wake_at:  # its process was killed, and may not have exited yet
                     self._stopped_at[record.identifier] = math.inf
                 due_at = machine.monotonic() + wake_at - machine.wall_seconds()
@@ -321,7 +336,7 @@ class Supervisor:
         if self._is_suspended(identifier):
             raise _suspended()
         if (record := self._store.get(identifier)) is not None and message.move is None:
-            self.admit(record)
+            self._hooks.admit(record)
         async with self.awake(identifier):
             cluster = self._clusters[identifier]
             async with cluster.handing_over:
@@ -483,7 +498,7 @@ class Supervisor:
         self._scheduled.clear()
         if (demanded := frozenset(name for name, each in self._clusters.items() if each.has_demand)) != self.demanded:
             self.demanded = demanded
-            self.on_demand()
+            self._hooks.on_demand()
 
     def _next_to_start(self, wanted: list[_Cluster]) -> _Cluster | None:
         """Choose a cluster for which there is room. Holds go first, then clients, then background work."""
@@ -583,7 +598,9 @@ class Supervisor:
         peers = [
             peer_endpoint(self._settings, record.account, each.identifier, each.region) for each in record.peer_clusters
         ]
-        start = replace(start, applied_by=self.applied_by(record), peers=tuple(peers), limits=self.limits(record))
+        start = replace(
+            start, applied_by=self._hooks.applied_by(record), peers=tuple(peers), limits=self._hooks.limits(record)
+        )
         start = replace(start, size_bytes=self.accounts.size(record.journal_key).size_bytes)
         node = config.node
         key_numbers: Container[int] = LEASED_NODES
@@ -620,16 +637,16 @@ class Supervisor:
                 self._keep_forwarder(self._store.get(record.identifier) or record, process, messages)
                 break
             if isinstance(message, StreamReport | GrantWanted):
-                self.on_stream_message(cluster.identifier, message)
+                self._hooks.on_stream_message(cluster.identifier, message)
             if isinstance(message, Metered):
-                self.on_metered(record, message)
+                self._hooks.on_metered(record, message)
                 continue
             if isinstance(message, Activity):
                 await self.activity.record(cluster.identifier, record.account, message)
                 continue
             if isinstance(message, LoggedIn):
                 process.has_had_logins = True
-                self.on_login(cluster.identifier, message.address, message.port)
+                self._hooks.on_login(cluster.identifier, message.address, message.port)
                 continue
             if isinstance(message, Locked):
                 self.locked.add(cluster.identifier)
@@ -697,7 +714,8 @@ class Supervisor:
                 with here, there:
                     if process.channel.offer(move, here):
                         client = Client(record.identifier, 0, "plain", move=move)
-                        await self.destinations.hand_over(cluster_of(record.identifier), there, client)
+                        destinations = self._hooks.destinations or self
+                        await destinations.hand_over(cluster_of(record.identifier), there, client)
             except (SqlError, OSError) as error:
                 logger.debug("cluster %s: could not move a session: %s", record.identifier, error)
 

@@ -27,6 +27,7 @@ from deploy.control.service.clusters import RangeSource
 from deploy.control.service.node_load import storage_states
 from deploy.control.service.settings import ServiceSettings
 from storage.ranges.reports import NodeOverview, Overview, RangeOverview, ReplicaOverview
+from tests.deploy.control.fleet.one_host import context_with
 from tests.deploy.control.fleet.test_placement import HOSTS
 
 FULL, STORAGE, GATEWAY = Slot("e", "full", "c"), Slot("e", "storage", "c"), Slot("e", "gateway", "c")
@@ -190,7 +191,7 @@ def test_a_gateway_is_woken_once_for_the_jobs_of_one_that_is_down() -> None:
     for host, down, has_jobs, count in product(("ea1", "ec1"), ("", "eb1", "eb2"), BOTH, (0, 1)):
         links, supervisor = MagicMock(is_up=down.__ne__), MagicMock(has_lagging_peers=lambda _: False)
         links.name, supervisor.has_jobs = host, {node.identifier for node in GATEWAYS if has_jobs}.__contains__
-        repair = Repair(ServiceSettings(), MagicMock(), links, MagicMock(), MagicMock(), supervisor, MagicMock(), len)
+        repair = Repair(context_with(links=links, supervisor=supervisor), MagicMock(), len)
         repair._wake_counts["c"] = count
         is_needed = (host, down, has_jobs, count) == ("ea1", "eb1", True, 0)
         assert repair._to_wake(CONVERTING) == (GATEWAYS[0] if is_needed else None)
@@ -200,7 +201,7 @@ def test_a_gateway_is_woken_once_for_the_jobs_of_one_that_is_down() -> None:
 def test_a_region_without_its_key_gets_no_new_nodes_and_keeps_no_cluster_awake(locked_count: int) -> None:
     ranged, control = replace(CONVERTING, layout="ranged"), MagicMock(change=AsyncMock())
     links = MagicMock(present={it.host: MagicMock(locked=["c"] * (it.number <= locked_count)) for it in MEMBERS})
-    growth: Any = Growth(ServiceSettings(), control, links, *[MagicMock()] * 5)
+    growth: Any = Growth(context_with(state=control.state, control=control, links=links), MagicMock())
     control.state.hosts, growth._scalers = HOSTS, {"c": [Scaler(ServiceSettings(), FULL)]}
     report = replace(REPORT, storage={node.name: StorageState(1) for node in STORES})
     for now in (0, 86_400):

@@ -32,6 +32,7 @@ from deploy.control.service.settings import ServiceSettings
 from loadtest.builds import checkout
 from loadtest.target import foreign_environment, free_ports
 from tests.deploy.control.fleet.fleets import EAST, OHIO, Fleet, boreal, until
+from tests.deploy.control.fleet.one_host import context_with
 from tests.deploy.control.service.aws import Service, cluster_command, fetch
 
 pytestmark = pytest.mark.long
@@ -303,7 +304,7 @@ def test_a_single_node_that_has_just_recovered_does_not_leave(tmp_path: Path) ->
         placement = with_node(new_placement([slot], settings), host.name, slot, is_founder=True)
         presence = Presence(host.name, (host.address, host.port), "", state.version)
         links = Mock(present={host.name: presence}, can_run=lambda *_: True, is_up=lambda _: True)
-        repair = Repair(settings, Mock(state=state), links, Mock(), Mock(), Mock(), Mock(), lambda _: 0)
+        repair = Repair(context_with(settings=settings, state=state, links=links), Mock(), lambda _: 0)
         repair._broken = {(host.name, "shop")}
         assert repair._planned(placement, Capacity(state.hosts, state.node_counts, {host.name}, ())) == placement
 

@@ -9,7 +9,6 @@ import asyncio
 import contextlib
 import socket
 import sqlite3
-from typing import Any
 from unittest.mock import AsyncMock, Mock
 
 import msgspec
@@ -21,9 +20,9 @@ from deploy.control.fleet.links import Unavailable
 from deploy.control.fleet.tasks import Tasks
 from deploy.control.service.channel import Client
 from deploy.control.service.clusters import Cluster
-from deploy.control.service.settings import ServiceSettings
 from frontend.errors import SqlError
 from journal.frames import write_frame
+from tests.deploy.control.fleet.one_host import context_with
 
 
 @pytest.mark.timeout(120)
@@ -34,8 +33,8 @@ def test_stalled_connections_displace_those_of_their_own_address(monkeypatch: py
         async def hand_over(_: str, end: socket.socket, __: Client) -> None:
             stack.enter_context(end.dup())
 
-        others: list[Any] = [Mock(), Mock(), Mock(), Mock(), Mock(hand_over=AsyncMock(side_effect=hand_over))]
-        host, tasks = proxy.Proxy(ServiceSettings(), *others, Mock(), Mock()), []
+        context = context_with(store=Mock(), supervisor=Mock(hand_over=AsyncMock(side_effect=hand_over)))
+        host, tasks = proxy.Proxy(context, Mock()), []
         host.caught_up.set()
         for address in ["10.0.0.1"] + 5 * ["10.0.0.2"]:
             near, far = [await asyncio.open_connection(sock=each) for each in socket.socketpair()]
@@ -59,8 +58,7 @@ def test_stalled_connections_displace_those_of_their_own_address(monkeypatch: py
 def test_a_restarted_host_takes_no_proxied_client_before_it_knows_of_revocations() -> None:
     async def run() -> None:
         hand_over = AsyncMock()
-        others: list[Any] = [Mock(), Mock(), Mock(), Mock(), Mock(hand_over=hand_over), Mock(), Mock()]
-        host = proxy.Proxy(ServiceSettings(), *others)
+        host = proxy.Proxy(context_with(store=Mock(), supervisor=Mock(hand_over=hand_over)), Mock())
         near, far = [await asyncio.open_connection(sock=each) for each in socket.socketpair()]
         with contextlib.closing(far[1]):
             write_frame(far[1], msgspec.msgpack.encode(("host", "cluster", Client("10.0.0.1", 1, "tls"))))
@@ -94,7 +92,8 @@ def test_clients_of_a_clone_share_one_read_of_the_state_and_wait_for_a_limited_t
 
     async def run() -> None:
         tasks = Tasks()
-        host = proxy.Proxy(ServiceSettings(), control, Mock(), tasks, Mock(), Mock(), Mock(), Mock())
+        host = proxy.Proxy(context_with(state=control.state, control=control, tasks=tasks), Mock())
+        tasks.start()
         await asyncio.sleep(0)
         await asyncio.gather(*[connect(host) for _ in range(50)])
         await tasks.close()

@@ -28,6 +28,7 @@ from deploy.control.service.operations import Caller
 from deploy.control.service.settings import ServiceSettings
 from frontend.wire.auth.access_keys import AccessKey
 from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Fleet, boreal, until
+from tests.deploy.control.fleet.one_host import context_with
 from tests.deploy.control.service.aws import refused
 from tests.deploy.control.service.test_revoked_sessions import wait_for_revocation
 from tests.deploy.server.monitoring.test_traces import Trace, collecting
@@ -138,9 +139,10 @@ def test_no_node_runs_with_a_policy_that_could_not_be_replaced(tmp_path: Path, c
         state.clusters[name], state.placements[name] = cluster, Placement(name, (member.slot,), (member, gateway))
         state.clusters["peer"] = replace(cluster, identifier="peer", peers=(name,))
         trust = Mock(key=HostKey("host"), certificates={})
-        nodes = LocalNodes(
-            settings, Mock(state=state), links, Mock(spawn=tasks.spawn), store, supervisor, Mock(), trust
+        context = context_with(
+            settings=settings, state=state, links=links, tasks=tasks, store=store, supervisor=supervisor
         )
+        nodes = LocalNodes(context, Mock(), trust)
         await nodes._apply()
         (store.directory(name) / "policy.json.tmp").mkdir()  # the member's record cannot be written
         state.clusters[changed] = replace(state.clusters[changed], policy=DENY)
@@ -163,6 +165,6 @@ def test_other_services_refuse_a_key_whose_revocation_arrives_during_the_call(is
         caller.require("DeleteCluster", "arn:aws:dsql:region:1:cluster/a")
         return {}
 
-    service = Registry(Mock(), control, Mock(), Mock(), Mock(), Mock()).guard(AwsService("backup", {}, call))
+    service = Registry(context_with(state=control.state, control=control), Mock()).guard(AwsService("backup", {}, call))
     with pytest.raises(ApiError, match="security token"):
         asyncio.run(service.call(None, Caller(key.new_session("web", 900) if is_temporary else key, "::1")))

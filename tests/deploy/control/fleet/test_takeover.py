@@ -19,7 +19,7 @@ from deploy.control.fleet.proxy import Proxy
 from deploy.control.fleet.state import Node, Placement, Slot
 from deploy.control.service.channel import NodeLoad
 from deploy.control.service.clusters import Cluster
-from deploy.control.service.settings import ServiceSettings
+from tests.deploy.control.fleet.one_host import context_with
 
 SLOTS = Slot("east", "full", "e"), Slot("ohio", "full", "o"), Slot("west", "witness", "e")
 NODES = (*map(Node, (1, 2, 3), ("voter", "peer", "witness"), SLOTS), Node(4, "standby", SLOTS[0], is_standby=True))
@@ -54,14 +54,15 @@ def test_decisions(monkeypatch: pytest.MonkeyPatch, situation: str, takeover_sec
     if situation not in ("dead", "heard by others"):
         links.present["voter"] = replace(presence, is_stopping=situation == "stopping")
         loads._note("voter", {"e": NodeLoad(is_ready=own.is_ready and situation != "not ready")})
-    loop = takeover.Takeover(state, links, tasks, Mock(), loads, Mock())
+    context = context_with(state=state, links=links, tasks=tasks, loads=loads)
+    loop = takeover.Takeover(context, Mock())
     for seconds in (0, 9, 10, 100):
         clock.return_value = seconds
         asyncio.run(loop._check())
         assert tasks.spawn.called == (takeover_seconds is not None and seconds >= takeover_seconds)
 
     async def new_proxy() -> Proxy:
-        return Proxy(ServiceSettings(), Mock(state=state), links, tasks, Mock(), Mock(), loads, Mock())
+        return Proxy(context, Mock())
 
     proxy = asyncio.run(new_proxy())
     assert proxy._is_replaced(NODES[0]) == (situation == "not ready")

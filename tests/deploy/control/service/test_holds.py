@@ -21,7 +21,7 @@ from msgspec.structs import replace
 
 from deploy.control.service.clusters import Cluster, ClusterStore
 from deploy.control.service.settings import ServiceSettings
-from deploy.control.service.supervisor import Supervisor
+from deploy.control.service.supervisor import Hooks, Supervisor
 from deploy.server.certificates import make_authority, make_node
 from deploy.server.config import Config, MemberSetting
 from tests.deploy.control.machines import real_processes
@@ -112,7 +112,7 @@ async def three_hosts(directory: Path) -> AsyncIterator[list[Host]]:
                 "peer_key_file": f"{directory}/{name}.key",
             }
             hosts.append(host := Host(directory / name, node | ({"roles": ("journal",)} if number == 3 else {})))
-            host.on_demand = spread_holds
+            host.start(Hooks(on_demand=spread_holds))
             await host.store.save(RECORD)
         loop.add_reader(port, lambda: routing.append(asyncio.create_task(route(port.accept()[0]))))
         try:

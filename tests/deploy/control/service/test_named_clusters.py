@@ -47,6 +47,7 @@ from frontend.http.sql_request import startup_messages
 from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT, AccessKey
 from frontend.wire.tls import load_server_tls
 from tests.deploy.control.fleet.fleets import boreal, until
+from tests.deploy.control.fleet.one_host import context_with
 from tests.deploy.control.service.aws import Service, cluster_command, denying, fetch
 
 pytestmark = [pytest.mark.timeout(600), pytest.mark.long, pytest.mark.xdist_group("named")]
@@ -369,7 +370,7 @@ def test_each_region_of_a_branch_has_the_key_of_its_source(keys: tuple[str, str]
     branch = Cluster(
         identifier="c" * 26, account="", region="east", peer_regions=("west",), source=Source(A, None), kms_key=keys[0]
     )
-    registry = Registry(Mock(), Mock(commit=AsyncMock(), state=Mock(clusters=sources)), Mock(), Mock(), Mock(), Mock())
+    registry = Registry(context_with(state=Mock(clusters=sources), control=Mock(commit=AsyncMock())), Mock())
     registry.check_room = registry._place = place = Mock()
     asyncio.run(registry.save(branch))
     assert tuple(each.kms_key for each in place.call_args.args[0]) == keys
