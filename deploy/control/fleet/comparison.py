@@ -17,6 +17,7 @@ from deploy.control import machine
 from deploy.control.fleet.context import HostContext
 from deploy.control.fleet.state import Node, Placement
 from deploy.control.service.clusters import DATA_NAME, SYSTEM, Cluster
+from deploy.control.service.node_condition import NodeCondition
 from deploy.control.service.wake_file import HISTORY_NAME, HistoryNote, read_history
 from deploy.server.admin.api import ControlError, fetch_node_state
 from journal.channel import Kind
@@ -134,15 +135,18 @@ class Comparison:
         record, supervisor = self._store.get(identifier), self._supervisor
         if record is None or not record.takes_clients or record.placement not in self._state.placements:
             return False
-        is_locked = any(record.placement in each.locked for each in self._links.present.values())
-        return identifier not in supervisor.failing and not is_locked
+        is_locked = any(each.condition(record.placement).is_locked for each in self._links.present.values())
+        return not supervisor.condition(identifier).is_failing and not is_locked
 
     def applied_by(self, record: Cluster) -> AppliedBy:
         """Return what a member that starts must not vote against, even if other old copies are the first to connect."""
         notes = {
             peer.name: note
             for peer, note in self._behind.get(record.identifier, {}).items()
-            if not any((record.placement, peer.number) in each.unfit for each in self._links.present.values())
+            if not any(
+                each.condition(record.placement, peer.number) is NodeCondition.UNFIT
+                for each in self._links.present.values()
+            )
         }
         if record.membership is not None and (own := read_history(self._store.directory(record.identifier))):
             notes[record.membership.own.name] = own

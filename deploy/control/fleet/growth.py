@@ -135,7 +135,7 @@ class Growth:
     def _is_locked(self, placement: Placement, slot: Slot) -> bool:
         """Check whether no member in a slot's region can use its KMS key, so that no other node would start there."""
         hosts = [self._links.present.get(it.host) for it in placement.nodes if it.slot == replace(slot, role="full")]
-        return {placement.key in each.locked for each in hosts if each is not None} == {True}
+        return {each.condition(placement.key).is_locked for each in hosts if each is not None} == {True}
 
     def _full_bytes_max(self, placement: Placement, capacity: Capacity) -> float:
         size_max, accounts = conversion.full_bytes_max(placement, capacity), self._store.accounts

@@ -52,6 +52,7 @@ from deploy.control.service.maintenance import Maintenance, scrub_problems
 from deploy.control.service.metering import DISK_COPIES, Metering
 from deploy.control.service.monitor import Monitor
 from deploy.control.service.named_clusters import NAME_TAG
+from deploy.control.service.node_condition import NodeCondition
 from deploy.control.service.operations import Records
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.supervisor import Destinations, Hooks, Supervisor
@@ -292,7 +293,7 @@ class FleetHost:
             self._tasks.stay_active()
 
         self._links.announce(is_outdated=self._control.is_outdated or self._nodes.has_outdated_keys)
-        self._announce_failures()
+        self._nodes.announce_conditions(self._maintenance.damaged)
         total, free = machine.disk_usage(self._settings.directory)
         free -= free % 2 ** max(free.bit_length() - 4, 0)
         self._links.announce(free_bytes=free, total_bytes=total, reserve_bytes=default_reserve_bytes(total))
@@ -306,16 +307,6 @@ class FleetHost:
         if has_changes:
             await self._control.transact(lambda: self._admission.commit(self._changes()))
         return has_changes
-
-    def _announce_failures(self) -> None:
-        nodes, damaged = self._nodes, self._maintenance.damaged
-        self._links.announce(
-            failing=nodes.failing(damaged),
-            damaged=nodes.placements_of(damaged),
-            crashing=nodes.placements_of(self._supervisor.crashing - damaged),
-            locked=nodes.locked(),
-            unfit=nodes.unfit(),
-        )
 
     async def _publish_now(self, _: bool) -> list[str]:
         await self._publish()
@@ -355,7 +346,7 @@ class FleetHost:
                 f"the files of {len(kept)} removed member(s) cannot be compared with their clusters, such as "
                 f"{kept[0]}; delete them unless hosts have run from old disk images"
             )
-        if crashing := self._supervisor.crashing:
+        if crashing := self._supervisor.nodes_where(lambda it: it is NodeCondition.CRASHING):
             keys.append(f"{len(crashing)} node(s) keep crashing while they serve clients, such as {min(crashing)}")
         if stuck := self._growth.obstacles:
             keys.append(
@@ -382,11 +373,12 @@ class FleetHost:
         """Check whether all nodes on this host have caught up, and those that should run have a quorum."""
         if not await self._comparison.is_current():
             return False
-        self._announce_failures()  # a member that was behind may have failed just now
+        # A member that was behind may have failed just now.
+        self._nodes.announce_conditions(self._maintenance.damaged)
         for identifier, since in self._nodes.held.items():
             if since > max(self._started_at + WAKING_SECONDS, machine.monotonic() - WAKING_SECONDS):
                 continue  # on a busy host, some cluster is always waking
-            if identifier in self._supervisor.locked or identifier in self._supervisor.crashing:
+            if self._supervisor.condition(identifier).is_excused:
                 continue
             if not await is_ready(self._store.directory(identifier)) and identifier in self._nodes.held:
                 return False
@@ -441,11 +433,11 @@ class FleetHost:
         """Return the problems that follow from the state and the presences."""
         state, links, problems = self._state, self._links, []
         # Any tenant can revoke its key or exceed its memory, which must not keep the fleet from being upgraded.
-        excused = {key for presence in links.present.values() for key in presence.locked | presence.crashing}
+        excused = {key for each in links.present.values() for key in each.placements_where(lambda it: it.is_excused)}
         for name, presence in links.present.items():
             if presence.is_outdated:
                 problems.append(f"host {name} takes no clients, because it cannot store changes; its log says why")
-            if failing := sorted(presence.failing - excused):
+            if failing := sorted(presence.placements_where(lambda it: it.is_failing) - excused):
                 problems.append(f"{len(failing)} member(s) on host {name} fail, such as {failing[0]}; its log says why")
         if self._repair.is_paused:
             problems.append("repairs are paused, because a third of the hosts are silent; drain those that are lost")

@@ -17,6 +17,7 @@ from deploy.control.fleet.host_keys import LINK, peer_certificate
 from deploy.control.fleet.state import Placement, State
 from deploy.control.fleet.tasks import EXPECTED, Tasks
 from deploy.control.fleet.trust import REMOVED, Admissions
+from deploy.control.service.node_condition import NodeCondition
 from deploy.control.service.settings import ServiceSettings
 from journal.channel import Channel, Endpoint, Kind, Reply
 from journal.configuration import Peer
@@ -49,13 +50,12 @@ class Presence(msgspec.Struct, frozen=True):
         shared_settings: The settings that must be the same on all hosts.
         version, applied_version: That of its copy of the state, and that which its records and access keys reflect.
         demanded: The placements whose nodes must all run, because one on this host has demand.
-        failing: The placements whose member on this host keeps crashing, is damaged, or cannot be stored.
-        unfit: (placement, number) of the failing members whose files the other members reject for good.
-        damaged: Those of `failing` whose files are known to be wrong, so that waiting does not help.
-        crashing: Those of `failing` that start well, and crash only while they serve clients.
+        failing, damaged, crashing, locked: The placements whose nodes on this host are in these conditions. The sets
+            overlap, because release 0.2.0 expects that. `LocalNodes.announce_conditions` writes them, and
+            `condition` reads them.
+        unfit: Likewise, as (placement, number of the member).
         saved_version: That of the state in its backup target, or None unless it writes that, and with success.
         digest: That of its copy of the state at `version`, or 0 if unknown.
-        locked: The placements whose node on this host lacks its KMS key. Neither a repair nor waiting helps them.
         is_outdated: It cannot store the state or the access keys, so its nodes would miss revocations.
         hears: The hosts that it is connected to.
         free_bytes: Its free disk space, rounded down to four binary digits so that it rarely changes.
@@ -93,6 +93,26 @@ class Presence(msgspec.Struct, frozen=True):
     def has_space(self) -> bool:
         """Check whether the host's disk has room for new nodes."""
         return self.free_bytes >= min(FREE_BYTES_MIN, self.reserve_bytes)
+
+    def condition(self, key: str, number: int | None = None) -> NodeCondition:
+        """Return the condition of the host's member of a placement. It is also locked if another node of that is.
+
+        Args:
+            number: That of the member. Without it the result is never UNFIT, which must not pass to a successor.
+        """
+        if (key, number) in self.unfit:
+            return NodeCondition.UNFIT
+        if key not in self.failing:
+            return NodeCondition.LOCKED if key in self.locked else NodeCondition.WORKING
+        if key in self.locked:
+            return NodeCondition.LOCKED_AND_FAILING
+        if key in self.damaged:
+            return NodeCondition.DAMAGED
+        return NodeCondition.CRASHING if key in self.crashing else NodeCondition.FAILING
+
+    def placements_where(self, test: Callable[[NodeCondition], bool]) -> set[str]:
+        """Return the placements whose `condition` is not WORKING, and passes a test."""
+        return {key for key in self.failing | self.locked if test(self.condition(key))}
 
 
 _PRESENCE = Kind[Presence, None]("presence")
@@ -143,7 +163,7 @@ class Links:
 
     def can_run(self, name: str, placement: Placement) -> bool:
         """Check whether a host is up, and its member of a placement is not known to fail."""
-        return self.is_up(name) and placement.key not in self.present[name].failing
+        return self.is_up(name) and not self.present[name].condition(placement.key).is_failing
 
     def has_quorum(self, placement: Placement) -> bool:
         """Check whether this host reaches a majority of a journal's votes. A standby counts for its voter."""

@@ -20,6 +20,7 @@ from deploy.control.service.backups import Backup
 from deploy.control.service.clusters import SYSTEM, Cluster
 from deploy.control.service.maintenance import Maintenance
 from deploy.control.service.monitor import NODE_SECONDS_MAX, Monitor, NodeReport, Sample
+from deploy.control.service.node_condition import NodeCondition
 from deploy.control.service.operations import Response
 from deploy.control.service.wake_file import ScrubNote
 from journal.channel import Kind
@@ -110,7 +111,7 @@ class FleetMonitor(Monitor):
             found.append(("boreal_host_up", {"host": name, "region": host.region}, links.is_up(name)))
             if name in links.present and (ahead_us := links.present[name].clock_ahead_us) is not None:
                 found.append(("boreal_host_clock_ahead_seconds", {"host": name}, ahead_us / 1e6))
-        locked = {key for presence in links.present.values() for key in presence.locked}
+        locked = {key for each in links.present.values() for key in each.placements_where(lambda it: it.is_locked)}
         counts = Counter(
             ("system" if key == SYSTEM else "tenant", "locked" if key in locked else self._health(placement))
             for key, placement in state.placements.items()
@@ -206,7 +207,7 @@ class FleetMonitor(Monitor):
         if not self._links.is_up(node.host):
             return "unreachable"
         conditions = {
-            "without its key": placement.key in self._links.present[node.host].locked,
+            "without its key": self._links.present[node.host].condition(placement.key).is_locked,
             "failing": not self._links.can_run(node.host, placement),
             node.state: node.state != "member",
             "asleep": not any(placement.key in each.demanded for each in self._links.present.values()),
@@ -217,7 +218,8 @@ class FleetMonitor(Monitor):
     def _health(self, placement: Placement) -> str:
         voters = [node for node in placement.nodes if node.state != "joining" and not node.is_standby]
         count = sum(
-            self._links.can_run(node.host, placement) and placement.key not in self._links.present[node.host].locked
+            self._links.is_up(node.host)
+            and self._links.present[node.host].condition(placement.key) is NodeCondition.WORKING
             for node in voters
         )
         is_degraded = count < len(placement.slots) or lacks_replicas(placement, self._links.is_up, self._loads.of)

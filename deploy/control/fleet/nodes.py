@@ -28,6 +28,7 @@ from deploy.control.service.clusters import (
     cluster_of,
 )
 from deploy.control.service.lifecycle import Lifecycle
+from deploy.control.service.node_condition import NodeCondition
 from deploy.control.service.recovery_points import POINTS
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.streams import StreamReport
@@ -105,23 +106,32 @@ class LocalNodes:
                 return identifier
         return None
 
-    def failing(self, damaged: set[str]) -> frozenset[str]:
-        """Return `Presence.failing`, given the identifiers of the nodes whose files are damaged."""
-        return self.placements_of(self._supervisor.failing | damaged) | self._unapplied
+    def announce_conditions(self, damaged: set[str]) -> None:
+        """Put the conditions of this host's nodes into its presence, given the identifiers of the damaged ones."""
 
-    def placements_of(self, identifiers: set[str]) -> frozenset[str]:
-        """Return the placements of the members and single nodes among these nodes."""
-        records = filter(None, map(self._store.get, identifiers))
-        return frozenset(each.placement for each in records if not each.membership or each.membership.is_member) - {""}
+        def records(identifiers: set[str]) -> list[Cluster]:
+            return list(filter(None, map(self._store.get, identifiers)))
 
-    def unfit(self) -> frozenset[tuple[str, int]]:
-        """Return `Presence.unfit`."""
-        records = filter(None, map(self._store.get, self._supervisor.unfit))
-        return frozenset((each.placement, each.membership.number) for each in records if each.membership is not None)
+        # Only members and single nodes are repaired, so a gateway or storage node does not make its placement fail.
+        def placements(identifiers: set[str]) -> frozenset[str]:
+            members = [each for each in records(identifiers) if not each.membership or each.membership.is_member]
+            return frozenset(each.placement for each in members) - {""}
+
+        nodes_where = self._supervisor.nodes_where
+        unfit = records(nodes_where(lambda it: it is NodeCondition.UNFIT))
+        self._links.announce(
+            # A member whose record cannot be stored fails too, although its process may never have been started.
+            failing=placements(nodes_where(lambda it: it.is_failing) | damaged) | self._unapplied,
+            damaged=placements(damaged),
+            crashing=placements(nodes_where(lambda it: it is NodeCondition.CRASHING) - damaged),
+            locked=self.locked(),
+            unfit=frozenset((each.placement, each.membership.number) for each in unfit if each.membership is not None),
+        )
 
     def locked(self) -> frozenset[str]:
-        """Return `Presence.locked`."""
-        return frozenset(record.placement for record in filter(None, map(self._store.get, self._supervisor.locked)))
+        """Return the placements that have a node on this host, of any role, which lacks its KMS key."""
+        records = map(self._store.get, self._supervisor.nodes_where(lambda it: it.is_locked))
+        return frozenset(record.placement for record in records if record is not None)
 
     def add_unplaced(self, identifier: str) -> None:
         """Include a new local cluster in `contributions`."""

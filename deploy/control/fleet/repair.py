@@ -25,6 +25,7 @@ from deploy.control.fleet.placement import Capacity, emptied, plan, to_evict, wi
 from deploy.control.fleet.state import Changes, Node, Placement
 from deploy.control.fleet.tasks import log_failure
 from deploy.control.service.clusters import SYSTEM, Cluster, Failure
+from deploy.control.service.node_condition import NodeCondition
 
 logger = logging.getLogger(__name__)
 
@@ -122,10 +123,12 @@ class Repair:
         earlier = {} if self.is_paused else self._silent_since
         self._silent_since = {name: earlier.get(name, now) for name in hosts.keys() - heard}
         self.lost = frozenset(name for name, since in self._silent_since.items() if now - since > self._lost_seconds)
-        failing = [(name, key) for name, each in present.items() for key in each.failing - each.locked]
+        failing = [(name, key) for name, each in present.items() for key in each.placements_where(_is_repairable)]
         self._failing_since = {each: now if self.is_paused else self._failing_since.get(each, now) for each in failing}
         self._broken = {each for each, since in self._failing_since.items() if now - since > self._lost_seconds}
-        self._broken.update((name, key) for name, key in failing if key in present[name].damaged)
+        self._broken.update(
+            (name, key) for name, key in failing if present[name].condition(key) is NodeCondition.DAMAGED
+        )
 
     async def _check(self) -> None:
         now, links = machine.monotonic(), self._links
@@ -205,17 +208,21 @@ class Repair:
                 if each.host == self._links.name and supervisor.has_jobs(each.identifier):
                     return each
         node = next((each for each in placement.nodes if each.host == self._links.name), None)
-        if node is None or node.identifier in supervisor.demanded or node.identifier in supervisor.unfit:
+        if (
+            node is None
+            or node.identifier in supervisor.demanded
+            or supervisor.condition(node.identifier) is NodeCondition.UNFIT
+        ):
             return None
         if self._is_reachable(placement):
             return node if count < CATCH_UPS_MAX and supervisor.has_lagging_peers(node.identifier) else None
         takes_over = self.steward(placement) is not None and supervisor.has_jobs(node.identifier)
-        return node if not count and (takes_over or node.identifier in supervisor.failing) else None
+        return node if not count and (takes_over or supervisor.condition(node.identifier).is_failing) else None
 
     def _planned(self, placement: Placement, capacity: Capacity) -> Placement:
         links, key, voters = self._links, placement.key, placement.voters
         up = [node for node in placement.nodes if links.is_up(node.host)]
-        useless = [node for node in up if (key, node.number) in links.present[node.host].unfit]
+        useless = [node for node in up if links.present[node.host].condition(key, node.number) is NodeCondition.UNFIT]
         broken = [node for node in placement.nodes if (node.host, key) in self._broken]
         size_bytes = self._member_bytes(placement)
         if len(broken) == 1:  # if several members fail, the cause is probably not in their files
@@ -313,3 +320,8 @@ class Repair:
             for each in filter(None, [self._state.clusters.get(slot.cluster) for slot in placement.slots])
             if each.status == "CREATING" and (is_complete or local.status == "FAILED")
         }
+
+
+def _is_repairable(condition: NodeCondition) -> bool:
+    """Check whether a new member could help. It would lack a revoked KMS key just like the old one."""
+    return condition.is_failing and not condition.is_locked

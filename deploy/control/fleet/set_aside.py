@@ -18,6 +18,7 @@ from deploy.control.fleet.context import HostContext
 from deploy.control.fleet.links import Unavailable
 from deploy.control.fleet.state import Placement
 from deploy.control.service.clusters import DATA_NAME
+from deploy.control.service.node_condition import NodeCondition
 from deploy.control.service.wake_file import DIFFERS_NAME, read_history, read_wake_time, write_note
 from deploy.server.admin.api import Containment, fetch_containment
 from journal.channel import Kind
@@ -45,7 +46,8 @@ class SetAside:
 
     def differing(self) -> list[Path]:
         """Return the directories, set aside or not yet, that have commits which their clusters lack."""
-        directories = [*self._store.all_set_aside(), *map(self._store.directory, self._supervisor.unfit)]
+        unfit = self._supervisor.nodes_where(lambda it: it is NodeCondition.UNFIT)
+        directories = [*self._store.all_set_aside(), *map(self._store.directory, unfit)]
         return sorted(each for each in directories if (each / DIFFERS_NAME).exists())
 
     def unknown(self) -> list[Path]:

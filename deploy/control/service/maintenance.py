@@ -80,7 +80,7 @@ class Maintenance:
     @property
     def damaged(self) -> set[str]:
         """Return the identifiers of the members in whose files a verification or the node itself has found damage."""
-        suspects = self._suspects | self._supervisor.failing
+        suspects = self._suspects | self._supervisor.nodes_where(lambda it: it.is_failing)
         self._suspects = {each for each in suspects if (self._store.directory(each) / DAMAGED_NAME).exists()}
         return self._suspects
 
@@ -187,13 +187,12 @@ class Maintenance:
     def _needs_scrub(self, cluster: Cluster) -> bool:
         """Check whether a node has a place that only its own scrub can read, and has never run long enough for that."""
         read_at = self._scrub_note(cluster.identifier).read_at
-        oldest = min(
-            [at for place, at in read_at.items() if place != "archive"], default=machine.wall_seconds()
-        )  # see `backups`
+        own_times = [at for place, at in read_at.items() if place != "archive"]  # see `backups`
+        oldest = min(own_times, default=machine.wall_seconds())
         since = max(oldest, cluster.created_at or self._started_at)
         is_overdue = machine.wall_seconds() - since > 2 * max(self._settings.verify_seconds, PERIOD_SECONDS)
         return is_overdue and not (
-            cluster.identifier in self._scrubbed_at or cluster.identifier in self._supervisor.failing
+            cluster.identifier in self._scrubbed_at or self._supervisor.condition(cluster.identifier).is_failing
         )
 
     async def _scrub(self, cluster: Cluster) -> bool:

@@ -57,8 +57,8 @@ class Monitor(ABC):
     async def gauges(self, backup_seconds: float) -> list[Sample]:
         """Return the operator's samples about nodes and backups. Their number does not depend on the clusters."""
         supervisor, counts = self._supervisor, dict.fromkeys(("running", "asleep", "failing", "locked"), 0)
-        states = dict.fromkeys(supervisor.failing | self._maintenance.damaged, "failing")
-        states |= dict.fromkeys(supervisor.locked, "locked")
+        states = dict.fromkeys(supervisor.nodes_where(lambda it: it.is_failing) | self._maintenance.damaged, "failing")
+        states |= dict.fromkeys(supervisor.nodes_where(lambda it: it.is_locked), "locked")
         for each in self._store.all():
             counts[states.get(each.identifier, "running" if supervisor.is_running(each.identifier) else "asleep")] += 1
         found: list[Sample] = [("boreal_host_nodes", {"state": state}, count) for state, count in counts.items()]
@@ -76,7 +76,7 @@ class Monitor(ABC):
 
     async def node_report(self, identifier: str) -> NodeReport:
         """Return the report of a node on this host. Concurrent calls share one request."""
-        if identifier in self._supervisor.failing:
+        if self._supervisor.condition(identifier).is_failing:
             return NodeReport(problem="its node keeps failing")
         if not self._supervisor.is_running(identifier):
             return NodeReport()

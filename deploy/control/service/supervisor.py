@@ -55,6 +55,7 @@ from deploy.control.service.channel import (
 )
 from deploy.control.service.child import Child
 from deploy.control.service.clusters import SYSTEM, Cluster, ClusterStore, cluster_of, peer_endpoint
+from deploy.control.service.node_condition import NodeCondition
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.streams import Grant, GrantWanted, StreamOrders, StreamReport
 from deploy.control.service.wake_file import JOBS_NAME, LAG_NAME, is_unfit, read_wake_time
@@ -194,10 +195,6 @@ class Supervisor:
     """The processes of all clusters.
 
     Attributes:
-        failing: The identifiers of the nodes that have failed repeatedly, and have not run well since.
-        crashing: Those of `failing` whose last process ended while it served clients, so SQL may be the cause.
-        unfit: Those of `failing` that are never started again, because the other members reject their files.
-        locked: The identifiers of the nodes that have not started since their KMS key was inaccessible.
         demanded: The identifiers of the local nodes that have demand.
     """
 
@@ -219,9 +216,8 @@ class Supervisor:
         self._scheduled = asyncio.Event()
         self._is_closed = False
         members = [each.identifier for each in store.all() if each.membership is not None]
-        self.unfit = {each for each in members if is_unfit(store.directory(each))}
-        self.failing, self.crashing = set(self.unfit), set[str]()
-        self.locked: set[str] = set()
+        unfit = [each for each in members if is_unfit(store.directory(each))]
+        self._conditions = dict.fromkeys(unfit, NodeCondition.UNFIT)  # of the nodes that are not WORKING
         self._last_number = 0
         self._next_start_at = 0.0
         self._timer: asyncio.Handle | None = None
@@ -238,6 +234,21 @@ class Supervisor:
                 due_at = machine.monotonic() + wake_at - machine.wall_seconds()
                 self._clusters[record.identifier] = _Cluster(record.identifier, due_at=due_at)
         self._changed()
+
+    def condition(self, identifier: str) -> NodeCondition:
+        """Return the condition of a node. It is never DAMAGED, which only `Maintenance` knows."""
+        return self._conditions.get(identifier, NodeCondition.WORKING)
+
+    def nodes_where(self, test: Callable[[NodeCondition], bool]) -> set[str]:
+        """Return the identifiers of the nodes that are not WORKING, and whose condition passes a test."""
+        return {identifier for identifier, condition in self._conditions.items() if test(condition)}
+
+    def _set_condition(self, identifier: str, condition: NodeCondition) -> None:
+        assert self.condition(identifier) is not NodeCondition.UNFIT, "only its removal changes an unfit node"
+        if condition is NodeCondition.WORKING:
+            self._conditions.pop(identifier, None)
+        else:
+            self._conditions[identifier] = condition
 
     def is_awake(self, identifier: str) -> bool:
         """Check whether the cluster has a process."""
@@ -390,10 +401,7 @@ class Supervisor:
         if identifier in self._clusters:
             await self._stop(self._clusters[identifier], moves_sessions=moves_sessions)
         self.activity.forget(identifier)
-        self.failing.discard(identifier)
-        self.crashing.discard(identifier)
-        self.unfit.discard(identifier)
-        self.locked.discard(identifier)
+        self._conditions.pop(identifier, None)
         if self._stopped_at.get(identifier, math.inf) < math.inf:
             self._others_stopped_at = max(self._others_stopped_at, self._stopped_at.pop(identifier))
 
@@ -425,7 +433,7 @@ class Supervisor:
             return _cannot_connect("the service is shutting down", "Try again later.")
         if record is None or record is self._removed.get(identifier):
             return not_active(self._settings, None)
-        if identifier in self.unfit:
+        if self.condition(identifier) is NodeCondition.UNFIT:
             return _cannot_connect("this member of the cluster has failed", "The service's log says more.")
         return None if record.takes_clients or record.awaits_backup else not_active(self._settings, record)
 
@@ -482,7 +490,7 @@ class Supervisor:
             else:
                 times.append(start_at)
                 if cluster.failures > FAILURES_HIDDEN:
-                    cause = "Its KMS key is inaccessible. " if cluster.identifier in self.locked else ""
+                    cause = "Its KMS key is inaccessible. " if self.condition(cluster.identifier).is_locked else ""
                     cluster.answer(_cannot_connect("the cluster has failed", f"{cause}The service's log says more."))
         if wanted and now >= self._next_start_at and (first := self._next_to_start(wanted)) is not None:
             wanted.remove(first)
@@ -649,9 +657,9 @@ class Supervisor:
                 self._hooks.on_login(cluster.identifier, message.address, message.port)
                 continue
             if isinstance(message, Locked):
-                self.locked.add(cluster.identifier)
+                self._set_condition(cluster.identifier, self.condition(cluster.identifier).without_key())
             if isinstance(message, Status) and process.phase != "stopping":
-                self.locked.discard(cluster.identifier)
+                self._set_condition(cluster.identifier, self.condition(cluster.identifier).with_key())
                 process.sleep_at, process.demand = message.sleep_at, message.demand
                 process.has_had_logins &= message.demand != "none"
                 process.is_paused, process.load = message.is_paused, message.load
@@ -665,8 +673,7 @@ class Supervisor:
                 if process.takes_clients:
                     cluster.answer(None)
             if process.is_healthy:
-                self.failing.discard(cluster.identifier)
-                self.crashing.discard(cluster.identifier)
+                self._set_condition(cluster.identifier, self.condition(cluster.identifier).after_good_run())
             self._changed()
         else:
             del self._processes[process.number]
@@ -678,8 +685,7 @@ class Supervisor:
         if process.due_at is None:
             self._failed(cluster, "its process ended unexpectedly", has_had_clients=process.has_had_clients)
             if is_unfit(self._store.directory(cluster.identifier)):
-                self.unfit.add(cluster.identifier)
-                self.failing.add(cluster.identifier)
+                self._set_condition(cluster.identifier, NodeCondition.UNFIT)
             if process.demand != "none" or not process.is_held:
                 cluster.due_at = cluster.not_before
         else:
@@ -727,8 +733,8 @@ class Supervisor:
         pause = min(PAUSE_SECONDS[0] * 2 ** min(cluster.failures, 20), PAUSE_SECONDS[1])
         cluster.failures += 1
         if cluster.failures > FAILURES_HIDDEN:
-            self.failing.add(cluster.identifier)
-            (self.crashing.add if has_had_clients else self.crashing.discard)(cluster.identifier)
+            condition = self.condition(cluster.identifier).after_failures(has_had_clients=has_had_clients)
+            self._set_condition(cluster.identifier, condition)
         cluster.not_before = machine.monotonic() + pause
         facts = {"cluster": cluster.identifier}
         logger.error("cluster %s: %s; pausing for %g s", cluster.identifier, reason, pause, extra={"facts": facts})

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from deploy.control.fleet.conversion import full_bytes_max, is_due, next_placement
 from deploy.control.fleet.growth import Growth
+from deploy.control.fleet.links import Presence
 from deploy.control.fleet.placement import Capacity, Disk, plan, to_evict
 from deploy.control.fleet.ranged_clones import with_storage
 from deploy.control.fleet.repair import Repair
@@ -200,7 +201,8 @@ def test_a_gateway_is_woken_once_for_the_jobs_of_one_that_is_down() -> None:
 @pytest.mark.parametrize("locked_count", range(4))
 def test_a_region_without_its_key_gets_no_new_nodes_and_keeps_no_cluster_awake(locked_count: int) -> None:
     ranged, control = replace(CONVERTING, layout="ranged"), MagicMock(change=AsyncMock())
-    links = MagicMock(present={it.host: MagicMock(locked=["c"] * (it.number <= locked_count)) for it in MEMBERS})
+    locked = {it.host: frozenset(["c"] * (it.number <= locked_count)) for it in MEMBERS}
+    links = MagicMock(present={host: Presence(host, ("", 0), "", locked=keys) for host, keys in locked.items()})
     growth: Any = Growth(context_with(state=control.state, control=control, links=links), MagicMock())
     control.state.hosts, growth._scalers = HOSTS, {"c": [Scaler(ServiceSettings(), FULL)]}
     report = replace(REPORT, storage={node.name: StorageState(1) for node in STORES})
