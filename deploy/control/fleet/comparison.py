@@ -84,6 +84,7 @@ class Comparison:
         await asyncio.gather(*[self._compare_with(name, version) for name in hosts if links.is_up(name)])
 
     async def _compare_with(self, host: str, version: int) -> None:
+        """Compare the notes of the members that share a journal with a host, as of this version of the records."""
         compared = self._compared.setdefault(host, set())
         shared = [
             (own, peer)
@@ -91,17 +92,21 @@ class Comparison:
             if (own := _member_on(each, self._links.name)) and (peer := _member_on(each, host))
             if self._store.get(own.identifier) is not None
         ]
+
+        # A peer is compared once for each connection. From then on, the holds wake both members together.
         compared.intersection_update(peer for _, peer in shared)
         pairs = [(own, peer) for own, peer in shared if peer not in compared]
+
         for start in range(0, len(pairs), _PAGE_COUNT):
             page = pairs[start : start + _PAGE_COUNT]
             their_notes = await self._links.call(host, _NOTES, [peer.identifier for _, peer in page])
             own_notes = await self._notes([own.identifier for own, _ in page])
             for (own, peer), ours, theirs in zip(page, own_notes, their_notes, strict=True):
-                # If the peer has less, its own host wakes it.
-                if theirs and (not ours or (ours.end != theirs.end and ours.end.position <= theirs.end.position)):
+                if theirs and _may_lack(ours, theirs):
                     self._behind.setdefault(own.identifier, {})[peer] = theirs
                 compared.add(peer)
+
+        # If the connection has ended meanwhile, the host may have returned from another disk image.
         if self._compared.get(host) is compared:
             self._versions[host] = version
 
@@ -121,6 +126,7 @@ class Comparison:
                 self._behind.setdefault(record.identifier, {})
 
     def _is_replaced(self, record: Cluster) -> bool:
+        """Check whether a member's data directory is missing, or was put in place after its note was written."""
         directory = self._store.directory(record.identifier)
         note, data = directory / HISTORY_NAME, directory / DATA_NAME
         try:
@@ -140,6 +146,7 @@ class Comparison:
 
     def applied_by(self, record: Cluster) -> AppliedBy:
         """Return what a member that starts must not vote against, even if other old copies are the first to connect."""
+        # The history of an unfit peer has been rejected, and must not bind a vote.
         notes = {
             peer.name: note
             for peer, note in self._behind.get(record.identifier, {}).items()
@@ -153,10 +160,13 @@ class Comparison:
         return tuple([(name, note.applied) for name, note in notes.items()])
 
     async def _wake(self) -> None:
+        """Start catching up the members that are behind, a few at a time, and those tried longest ago first."""
         now = machine.monotonic()
         self._behind = {name: peers for name, peers in self._behind.items() if self._can_run(name)}
         self._tried_at = {name: self._tried_at.get(name, -PAUSE_SECONDS) for name in self._behind}
         due = [name for name, at in self._tried_at.items() if now - at >= PAUSE_SECONDS and name not in self._waking]
+
+        assert len(self._waking) <= WAKING_MAX
         for identifier in sorted(due, key=self._tried_at.__getitem__)[: WAKING_MAX - len(self._waking)]:
             self._waking.add(identifier)
             self._tasks.spawn(self._catch_up(identifier))
@@ -171,6 +181,11 @@ class Comparison:
             self._tried_at[identifier] = machine.monotonic()
             self._waking.remove(identifier)
             self._wake_soon()
+
+
+def _may_lack(ours: HistoryNote | None, theirs: HistoryNote) -> bool:
+    """Check whether a peer has more than this host's member, or something else. If it has less, its host wakes it."""
+    return ours is None or (ours.end != theirs.end and ours.end.position <= theirs.end.position)
 
 
 def _member_on(placement: Placement, host: str) -> Node | None:

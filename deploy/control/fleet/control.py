@@ -113,6 +113,8 @@ class Control:
         reason = "none of its hosts has answered"
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(REFRESH_SECONDS_MAX):
+                # Any member of the system cluster can confirm the version. The one that does so also gets the next
+                # commit.
                 while not self._commits_locally:
                     for host in self._system_hosts():
                         try:
@@ -150,6 +152,9 @@ class Control:
             while machine.monotonic() < deadline:
                 if not is_retry:  # a conflict brings the copy up to date, and much sooner
                     await self.refresh()
+
+                # The version is taken before `work` reads anything, so a change of the copy while it waits is a
+                # conflict too. The random pause keeps two hosts from conflicting again.
                 _base.set(self.state.version)
                 with contextlib.suppress(Conflict):
                     return await work()
@@ -167,6 +172,8 @@ class Control:
             for lock in (self._accounts.change_queue(), self._writing):
                 await lock.acquire()
                 turn.callback(lock.release)
+
+            # The locks are only an optimization, so a slow transaction gives them up and continues.
             turn.callback(asyncio.get_running_loop().call_later(TURN_SECONDS_MAX, turn.close).cancel)
             yield
 
@@ -174,6 +181,8 @@ class Control:
         """Commit the changes of the function that `transact` is running, and apply them to the copy."""
         if not changes:
             return
+
+        # The digest lets every host check that these rows continue its own copy.
         host, base = self._server, _base.get()
         rows = self.state.encode(base + 1, changes)
         if all(row.body for row in rows):  # a deletion is never throttled
@@ -183,6 +192,8 @@ class Control:
         if self._commits_locally:
             await asyncio.shield(self._commit_locally(base, rows))
             return
+
+        # After a conflict, the copy catches up first, or the retry would have the same base.
         is_committed, version = await self._links.call(host, _COMMIT, (base, rows))
         if not is_committed:
             await self._fetch(host, version)
@@ -194,6 +205,8 @@ class Control:
         async with self._applying:
             if self.state.version != base:
                 raise Conflict
+            assert all(row.version == base + 1 for row in rows)
+
             try:
                 await self.state.apply(rows)
             except sqlite3.Error as error:
@@ -222,6 +235,8 @@ class Control:
     async def _follow(self) -> None:
         """Copy from the newest host. If two copies differ, have both hosts ask the system cluster."""
         present = self._links.present
+
+        # Among equal versions, one with another digest is preferred, so that a difference is noticed.
         newest = max(present.values(), key=lambda each: (each.version, each.digest not in (0, self.state.digest.value)))
         try:
             await self._fetch(newest.name, newest.version)
@@ -240,10 +255,15 @@ class Control:
         """Make the copy equal to that of a host which has just read the system cluster."""
         known = self.state.version
         _, version = await self._links.call(host, _COMMIT, (0, []))
+
+        # Normally the host is at least as far as this copy was before the request, and continues it.
         with contextlib.suppress(_Differs):
             if version >= known or host == self._links.name:
                 await self._fetch(host, version)
                 return
+
+        # Otherwise one of the two comes from an old disk image. The host reads the system cluster again, and all its
+        # rows are compared with this copy.
         known = self.state.version
         await self._links.call(host, _COMMIT, (0, []))
         if await self._reconcile(await self._rows_of(host, 0), known):
@@ -253,6 +273,8 @@ class Control:
         """Copy a host's later rows. Raise _Differs if its copy does not continue this one."""
         if version > self.state.version:
             await self._apply(await self._rows_of(host, self.state.version + 1))
+
+        # Equal versions prove nothing, because a system cluster from old disk images uses versions a second time.
         theirs = self._links.present.get(host)
         if theirs and theirs.version == self.state.version and theirs.digest not in (0, self.state.digest.value):
             raise _Differs
@@ -266,8 +288,11 @@ class Control:
         return rows
 
     async def _apply(self, rows: list[Row]) -> None:
+        """Store the rows that are later than the copy. Raise _Differs if they do not continue it."""
+
         async def apply() -> None:
             async with self._applying:
+                # Another task may have applied some of the rows while this one waited.
                 if newer := [row for row in rows if row.version > self.state.version]:
                     if not self.state.is_continued_by(newer):
                         raise _Differs
@@ -281,6 +306,7 @@ class Control:
         await asyncio.shield(self._tasks.spawn(apply()))
 
     def _announce(self, rows: list[Row]) -> None:
+        """Tell this host's parts, and then the other hosts, of rows that the copy has stored."""
         for callback in self.on_rows:
             callback(rows)
         self._links.announce(version=self.state.version, digest=self.state.digest.value)
@@ -296,10 +322,18 @@ class Control:
             async with self._applying:
                 if state.version != known or not state.has_generation_of(version):
                     raise Unavailable("this host has learned of a later state")
-                own, newer = await state.rows_after(version + 1, "", -1), [row for row in rows if row.version > known]
-                if state.is_continued_by(newer) if newer else Digest(rows + own).value == state.digest.value:
+
+                # The two agree if the later one continues the other.
+                own = await state.rows_after(version + 1, "", -1)
+                newer = [row for row in rows if row.version > known]
+                is_consistent = (
+                    state.is_continued_by(newer) if newer else Digest(rows + own).value == state.digest.value
+                )
+                if is_consistent:
                     lacking.extend(own)
                     return
+
+                # The system cluster wins. If the copy cannot be replaced, the host stays outdated and takes no clients.
                 self.is_outdated = True
                 kept = await state.set_aside(rows)
                 self.is_outdated = False
@@ -311,13 +345,18 @@ class Control:
         return lacking
 
     async def _serve_commit(self, request: tuple[int, list[Row]]) -> tuple[bool, int]:
+        """Serve `_COMMIT` on this host's member of the system cluster, and bring this host's copy up to that."""
+
         def run(seed: list[Row], base: int, rows: list[Row], first_version: int) -> Awaitable[tuple[bool, list[Row]]]:
             work = machine.in_thread(self._sql_threads, _run_sql, self._system_data, seed, base, rows, first_version)
             return asyncio.wait_for(work, SQL_SECONDS_MAX)
 
+        # A base before this copy's version is certain to conflict, which saves the SQL.
         state, known, digest = self.state, self.state.version, self.state.digest.value
         if request[1] and request[0] < known:
             return False, known
+
+        # A new system cluster is empty, and gets this copy with the first request.
         try:
             try:
                 is_committed, rows = await run([], *request, known)
@@ -325,10 +364,14 @@ class Control:
                 is_committed, rows = await run(await state.rows_after(0, "", -1), *request, known)
         except Conflict:
             return False, state.version
+
+        # The result starts at this copy's version. Normally it confirms the copy's digest, or continues the copy.
         with contextlib.suppress(_Differs):
             if rows and all(row.body == str(digest) for row in rows if (row.version, row.key) == (known, DIGEST_KEY)):
                 await self._apply(rows)
                 return is_committed, state.version
+
+        # Otherwise the system cluster is behind this copy or contradicts it, which only all its rows can tell.
         known = state.version
         _, rows = await run([], 0, [], 0)
         if lacking := await self._reconcile(rows, known):
@@ -361,6 +404,7 @@ def _run_sql(data: Path, seed: list[Row], base: int, rows: list[Row], first_vers
                 connection.run("CREATE TABLE records (version bigint, key text PRIMARY KEY, body text)")
                 connection.run("CREATE INDEX ON records (version)")
                 connection.run(f"CREATE TABLE head AS SELECT {seed[-1].version:d}::bigint AS version")
+
             # All writers update this row, so only one of several with the same base can commit.
             advance = (
                 f"UPDATE head SET version = {rows[-1].version if rows else 0:d} WHERE version = {base:d} RETURNING 1"
@@ -374,12 +418,15 @@ def _run_sql(data: Path, seed: list[Row], base: int, rows: list[Row], first_vers
                     row.key,
                     row.body,
                 )
+
+            # The same transaction reads, so the result is the state as of one commit.
             later = connection.run(f"SELECT * FROM records WHERE version >= {first_version:d} ORDER BY version")
             connection.run("COMMIT")
             return is_committed, [Row(int(version), key, body) for version, key, body in later]
     except LoginRejected as error:
         raise Unavailable(str(error)) from error
     except psycopg.Error as error:
+        # These are undefined_table and serialization_failure.
         if error.sqlstate == "42P01":
             raise _NotSeeded from error
         if error.sqlstate == "40001" and rows:

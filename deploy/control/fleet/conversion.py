@@ -48,6 +48,8 @@ def obstacle(placement: Placement, member: NodeLoad, capacity: Capacity) -> str:
         return "the hosts have different releases"
     if not member.is_archived:
         return "its archive is incomplete, or encrypted to keys that the hosts lack"
+
+    # A node that is in the range map but not in the placement may still count as a replica.
     if not member.storage.keys() <= {node.name for node in placement.extras}:
         return "a storage node is being removed"
     safe = {node.slot for node in placement.extras if node.name in member.storage and member.storage[node.name].is_safe}
@@ -65,22 +67,25 @@ def next_placement(
     Args:
         idle: The members whose remaining sessions have long been idle. A restart ends those that cannot move.
     """
+    assert placement.layout == "converting"
     members = [node for node in placement.nodes if node.slot.role == "full"]
+
+    # A member restarts to give up its tables. So all must work, and the previous one must have returned without them.
     if any(node.state != "member" or not capacity.is_up(node.host) for node in placement.nodes):
         return placement  # a restart could cost the quorum
     if any(not load_of(node).is_current or (load_of(node).has_tables and not node.has_tables) for node in members):
         return placement
     if not any(node.has_tables for node in members):
         return replace(placement, layout="ranged")
+
+    # The member's clients need a gateway in every region. It waits for them to move, unless its disk is filling. The
+    # newest member goes first, and the steward last.
     ready = {node.slot for node in placement.extras if node.state == "member" and load_of(node).is_ready}
     is_archived = any(load_of(node).is_archived for node in members)  # other regions may have other targets
     for node in reversed(members) if ready.issuperset(placement.slots_of("gateway")) else ():
         is_free = not load_of(node).client_count or node in idle or capacity.is_filling(node.host)
-        if (
-            node.has_tables
-            and is_free
-            and not obstacle(placement, replace(load_of(node), is_archived=is_archived), capacity)
-        ):
+        report = replace(load_of(node), is_archived=is_archived)
+        if node.has_tables and is_free and not obstacle(placement, report, capacity):
             nodes = [replace(each, has_tables=False) if each == node else each for each in placement.nodes]
             return replace(placement, nodes=tuple(nodes))
     return placement

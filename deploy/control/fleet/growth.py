@@ -61,6 +61,7 @@ class Growth:
         context.tasks.repeat("move sessions between nodes", self._shed, SHED_SECONDS)
 
     async def _shed(self) -> None:
+        """Tell this host's nodes which sessions to give up. Each host does so itself, whichever is the steward."""
         for placement in self._grown:
             for node in placement.all_nodes:
                 if node.host == self._links.name and (order := sessions_to_shed(node, placement, self._loads.of)):
@@ -70,13 +71,17 @@ class Growth:
         self._grown = [each for each in self._state.placements.values() if each.extras or each.layout != "full"]
 
     async def _check(self) -> None:
-        running = filter(None, map(self._store.get, self._loads.by_host[self._links.name]))
+        """Take one step for each cluster that runs here or has grown, and keep the unsettled ones awake."""
+        # A member that is to give up its tables waits until its sessions have long been idle.
         now, converting = machine.monotonic(), [each for each in self._grown if each.layout == "converting"]
         self._active_at = {
             node: now if self._loads.of(node).active_count else self._active_at.get(node, now)
             for each in converting
             for node in each.nodes
         }
+
+        # A scaler is kept only while its cluster is scaled in every round, so its timers never span a gap.
+        running = filter(None, map(self._store.get, self._loads.by_host[self._links.name]))
         earlier, self._scalers, unsettled = self._scalers, {}, set()
         for key in {record.placement for record in running} | {each.key for each in self._grown}:
             placement = self._state.placements.get(key)
@@ -86,6 +91,8 @@ class Growth:
                 continue  # Replication comes first.
             if placement.layout == "full" and self._state.clusters[key].status == "CREATING":
                 continue  # `ranged_clones` may have yet to place it
+
+            # Only a member that a quorum has just confirmed knows the current size and range map.
             load = self._loads.of(member)
             if not self._is_settled(placement, load) and self._supervisor.refusal(member.identifier) is None:
                 unsettled.add(member.identifier)
@@ -98,6 +105,8 @@ class Growth:
                 except Exception as error:  # the other clusters go on
                     log_failure(f"scale cluster {key}", error)
         self.obstacles = {key: why for key, why in self.obstacles.items() if why and key in self._scalers}
+
+        # A task that has ended could not wake its cluster, and is replaced.
         for identifier, task in list(self._holds.items()):
             if identifier not in unsettled or task.done():
                 self._holds.pop(identifier).cancel()
@@ -138,15 +147,15 @@ class Growth:
         return {each.condition(placement.key).is_locked for each in hosts if each is not None} == {True}
 
     def _full_bytes_max(self, placement: Placement, capacity: Capacity) -> float:
+        """Return the size from which a cluster is converted, or infinity if the fleet's settings rule that out."""
         size_max, accounts = conversion.full_bytes_max(placement, capacity), self._store.accounts
+
         # Lost ranges and branches need an archive that the hosts can read.
         settings = self._settings
-        if (
-            size_max == math.inf
-            or settings.backup_encrypt_to
-            or not (settings.gateways_max and settings.storage_nodes_max)
-        ):
+        may_have_ranges = settings.gateways_max and settings.storage_nodes_max and not settings.backup_encrypt_to
+        if size_max == math.inf or not may_have_ranges:
             return math.inf
+
         account = self._state.clusters[placement.key].account
         # An account that shares the hosts would reach its limit on a member's size first (`metering`).
         return max(accounts.share(account, int(size_max)) / 2, 1) if accounts.is_limited(account) else size_max
@@ -168,13 +177,18 @@ class Growth:
         )
 
     async def _scale(self, old: Placement, load: NodeLoad) -> None:
+        """Decide on the next placement of a cluster, given its steward's report, and commit it."""
         key, new, state, conditions = old.key, old, self._state, self._conditions()
         size_max = self._full_bytes_max(old, capacity := conditions.capacity)
         if new.layout == "full" and not load.has_tables:  # a recovered state may be from before the conversion
             new = replace(new, layout="converting")
+
+        # Each region scales by itself. One without its KMS key could start no new node.
         for slot, scaler in zip(old.slots_of("full"), self._scalers[key], strict=True):
             if not self._is_locked(old, slot):
                 new = scaler.step(new, load, conditions, size_max)
+
+        # The conversion begins, or continues, only while the archive could replace a lost range.
         is_due = conversion.is_due(new, load.size_bytes, size_max, capacity)
         self.obstacles[key] = conversion.obstacle(new, load, capacity) if is_due else ""
         if new.layout == "converting" and load.is_archived:
@@ -184,7 +198,10 @@ class Growth:
             new = replace(new, layout="converting")
         if new == old:
             return
+        assert old.layout == "full" or new.layout != "full", "members never get their tables back"
+        assert [node.number for node in new.nodes] == [node.number for node in old.nodes], "only `repair` moves members"
 
+        # The decision rests on loads, so it cannot be repeated in the transaction. It is dropped if its basis is gone.
         def is_valid() -> bool:
             return state.placements.get(key) == old and all(node.host in state.hosts for node in new.extras)
 
@@ -195,19 +212,23 @@ class Growth:
             await self._control.spread()  # a leaving gateway counts as unused only when no host sends it clients
 
     async def _update_map(self, key: str, member: Node, load: NodeLoad) -> None:
+        """Drain the storage nodes that are leaving, and remove from the range map those that have left."""
+
         def orders() -> list[DrainOrder]:
             if (placement := self._state.placements.get(key)) is None:
                 return []
             states = {node.name: node.state for node in placement.extras}
             has_target = any(states.get(name) == "member" for name in load.storage)
-            # One that still runs would register again. Without tables, the placer must first replace its replicas.
-            gone = {name for name, each in load.storage.items() if name not in states and not each.is_reachable}
-            return [
-                DrainOrder(name, is_gone=name not in states)
-                for name, each in load.storage.items()
-                if (name in gone and (placement.layout == "full" or not each.replica_count))
-                or (states.get(name) == "leaving" and has_target and not each.is_draining)
-            ]
+
+            found = []
+            for name, stored in load.storage.items():
+                if name not in states:
+                    # One that still runs would register again. Without tables, its replicas must be replaced first.
+                    if not stored.is_reachable and (placement.layout == "full" or not stored.replica_count):
+                        found.append(DrainOrder(name, is_gone=True))
+                elif states[name] == "leaving" and has_target and not stored.is_draining:
+                    found.append(DrainOrder(name, is_gone=False))
+            return found
 
         if orders():
             await self._control.refresh()  # an outdated copy could lack a node that has just been added

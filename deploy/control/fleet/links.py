@@ -173,6 +173,9 @@ class Links:
 
     def announce(self, **fields: Any) -> None:
         """Change this host's presence."""
+        assert "name" not in fields
+
+        # Only a change is sent, so callers may repeat their announcements at no cost.
         own = msgspec.structs.replace(self.present[self.name], **fields)
         if own != self.present[self.name]:
             self.present[self.name] = own
@@ -249,12 +252,14 @@ class Links:
         def answered(name: str, _: bool | None) -> None:
             del counts[name]
 
+        # Each host has at most one ping in flight. A connection that closes answers it too.
         for name in names:
             if name in counts:
                 counts[name] += 1
             elif (channel := self._channel_to(name)) is not None:
                 counts[name] = 0
                 channel.request(_PING, True, partial(answered, name))
+
         if (late := {name for name, count in counts.items() if count >= PROBES_MAX}) != self.late:
             self.late = late
             self._notify()
@@ -264,11 +269,12 @@ class Links:
         return next((channel for channel, each in reversed(self._names.items()) if each == name), None)
 
     async def _dial(self, address: Address) -> None:
+        """Keep a connection to an address until the task is canceled."""
         channel = None
         while True:
-            if (channel is None or channel.is_closed) and all(
-                each.address != address for each in self.present.values()
-            ):
+            # Both hosts dial, and one connection is enough, whichever has opened it.
+            is_open = channel is not None and not channel.is_closed
+            if not is_open and all(each.address != address for each in self.present.values()):
                 try:
                     channel = await self.endpoint.connect(peer_at(address))
                     self.close_refused()  # the host may have been removed since the handshake
@@ -277,6 +283,8 @@ class Links:
                     self.problem = f"{address[0]}:{address[1]} is not a known host of this fleet"
                 except OSError as error:
                     self.problem = f"{address[0]}:{address[1]}: {error or 'no answer'}"
+
+                    # A removed host gets no more rows, so it learns of its removal only from this refusal.
                     self.is_removed |= f"{self.name} {REMOVED}" in self.problem
             await asyncio.sleep(REDIAL_SECONDS)
 
@@ -284,6 +292,9 @@ class Links:
         own = self.present[self.name]
         if presence.name == own.name:
             return  # a seed is another address of this host
+
+        # The first presence on a connection says who is at its other end. This host answers even if it refuses the
+        # other, so that both can report which settings differ.
         if channel not in self._names:
             channel.send(_PRESENCE, own)
             if presence.shared_settings != own.shared_settings:
@@ -293,11 +304,15 @@ class Links:
                 return
             self._names[channel] = presence.name
             channel.on_closed.append(self._on_closed)
+
         self.present[presence.name] = presence
         self._hosts_changed()
 
     def _on_closed(self, channel: Channel) -> None:
         name = self._names.pop(channel)
+        assert name != self.name
+
+        # Two hosts that dial each other at the same time have two connections.
         if name not in self._names.values():
             logger.info("lost the connection to host %s", name)
             del self.present[name]
@@ -308,6 +323,7 @@ class Links:
         self._notify()
 
     def _notify(self) -> None:
+        # Each change has its own event, so that no waiter has to clear one that others still need.
         self._changed.set()
         self._changed = asyncio.Event()
         for callback in self.on_change:

@@ -34,6 +34,9 @@ class MemberOrders:
         order = MemberOrder(
             change, member.name, member.host, member.port, member.witness, is_repeatable=True, successor=successor
         )
+
+        # This host does not know the leader, and the other members refuse. An order ends with its plan, so that a
+        # steward which has been superseded does not undo the work of its successor.
         deadline, reasons = machine.monotonic() + ORDER_SECONDS_MAX, {}
         while machine.monotonic() < deadline and self._is_current(placement):
             for each in placement.nodes:
@@ -47,6 +50,7 @@ class MemberOrders:
 
     async def give_vote(self, placement: Placement, node: Node) -> None:
         """Make a node the only voter of its slot. Concurrent calls for two nodes leave at least one with a vote."""
+        # The promotion comes first, and the leader demotes a sibling only while the named successor votes.
         await self.send(placement, "promote", node)
         for each in placement.siblings(node):
             await self.send(placement, "demote", each, node.name)
@@ -56,6 +60,7 @@ class MemberOrders:
         return current is not None and _plan_of(current) == _plan_of(placement)
 
     async def _serve(self, request: tuple[str, str, MemberOrder]) -> bool:
+        # A restored cluster has the same identifier and another journal, which must not get the orders of the old one.
         identifier, journal, order = request
         record = self._store.get(identifier)
         if record is None or record.membership is None or record.membership.journal != journal:

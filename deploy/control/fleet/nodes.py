@@ -85,6 +85,8 @@ class LocalNodes:
             # A single node that the state does not know is adopted, whichever placement it had in an earlier fleet.
             is_placed = record.membership is not None or record.placement in self._state.placements
             self._identifiers.setdefault(record.placement if is_placed else "", set()).add(record.identifier)
+
+        # Everything is applied once after a start, because the state may be ahead of the records.
         unplaced = self._identifiers.get("", set())
         self._stale = {*self._state.placements, *self._identifiers, *(unplaced & self._state.deleted)} - {""}
         self._are_keys_stale = True
@@ -187,6 +189,7 @@ class LocalNodes:
         return is_here and not self._store.directory(placement.key).is_dir()
 
     async def _retire(self, request: tuple[str, int]) -> bool:
+        """Serve `RETIRE`. An order for an earlier member with the same identifier does nothing."""
         record = self._store.get(request[0])
         if record is not None and record.membership is not None and record.membership.number == request[1]:
             await self._supervisor.remove(record.identifier, moves_sessions=True)
@@ -196,6 +199,8 @@ class LocalNodes:
     async def _revive(self, record: Cluster) -> None:
         """Let a retired member run again if it has not been removed, because the others may need its vote."""
         await asyncio.sleep(RETIRED_SECONDS_MAX)
+
+        # The supervisor refuses the very record that it has stopped, so saving an equal one lifts that.
         async with self._store.lock(record.identifier):
             if self._store.get(record.identifier) is record:
                 await self._store.save(replace(record))
@@ -219,6 +224,7 @@ class LocalNodes:
         self._links.announce(demanded=frozenset(record.placement for record in records) - {"", SYSTEM})
 
     def _hold(self) -> None:
+        """Run this host's nodes of the system cluster, and of each placement that has demand on any host."""
         demanded = {SYSTEM}.union(*(presence.demanded for presence in self._links.present.values()))
         # A single node has no peers to run for. Its own demand would hold it, and so start it again when it exits.
         records = filter(None, (self._store.get(each) for key in demanded for each in self._identifiers.get(key, ())))
@@ -233,6 +239,7 @@ class LocalNodes:
         self._tasks.stay_active()  # `repair` must end the status CREATING
 
     def _on_rows(self, rows: Sequence[Row]) -> None:
+        """Note which placements and keys must be applied again."""
         for row in rows:
             table, _, name = row.key.partition("/")
             if table == "placement":
@@ -253,8 +260,11 @@ class LocalNodes:
         return hosts.union(record.membership.issuers if record.membership is not None else ())
 
     async def _apply(self) -> None:
+        """Store the access keys and records that are out of date. Raise the last error after trying all."""
         version = self._state.version
         failure: Exception | None = None
+
+        # Revocations come first. Each mark is cleared before its work, so a change in the meantime sets it again.
         if self._are_keys_stale:
             self._are_keys_stale = False
             overdue = asyncio.get_running_loop().call_later(KEYS_SECONDS_MAX, setattr, self, "has_outdated_keys", True)
@@ -265,6 +275,8 @@ class LocalNodes:
             finally:
                 overdue.cancel()
             self.has_outdated_keys = failure is not None
+
+        # The system cluster is first among the placements, because all other changes need it.
         for key in sorted(self._stale, key=lambda each: each != SYSTEM):
             self._stale.remove(key)
             try:
@@ -278,6 +290,9 @@ class LocalNodes:
                     if self._has_old_policy(old):
                         self._drain(key, old.identifier)  # it must not admit clients under the old one
             self._hold()
+
+        # A placement that fails is announced as failing, and does not hold up the version. Access keys do, because the
+        # caller of a revocation waits for this version.
         if not self._are_keys_stale:
             self._links.announce(applied_version=version)
         if failure is not None:
@@ -292,6 +307,8 @@ class LocalNodes:
         )
 
     async def _apply_placement(self, key: str) -> None:
+        """Make this host's records of a placement equal to the state. Raise OSError if that needs an operator."""
+        # Only a recorded deletion removes files. A restored state may merely lack a placement.
         state, store = self._state, self._store
         if (placement := state.placements.get(key)) is None and key not in state.deleted:
             logger.error("the fleet does not know cluster %s, whose files are kept in %s", key, store.directory(key))
@@ -300,28 +317,36 @@ class LocalNodes:
             self._supervisor.end_forwarders(key)
         elif self._has_lost_directory(placement):
             raise FileNotFoundError(f"{store.directory(key)} is missing: put it back, or delete the cluster")
+
         nodes = [node for node in placement.all_nodes if node.host == self._links.name] if placement else []
         wanted = {node.identifier: self._record(state.placements[key], node) for node in nodes}
         present = self._identifiers.setdefault(key, set())
         if placement is None and store.get(key) is not None:  # the host may have stopped before it saved the adoption
             present.add(key)
+
+        # A node goes if it is not wanted, or if its successor has the same identifier and another address. A single
+        # node has no address, and keeps its files when it becomes a member.
         for identifier in list(present):
             old, new = store.get(identifier), wanted.get(identifier)
-            if old is not None and (new is None or _address(old) not in (None, _address(new))):
-                if placement is not None and _is_unknown(old, placement):
-                    raise FileExistsError(
-                        f"the recovered fleet does not know the member in {store.directory(identifier)}"
-                    )
-                if self._supervisor.is_awake(identifier):
-                    self._drain(key, identifier)
-                    wanted.pop(identifier, None)
-                    continue
-                async with store.lock(identifier):
-                    await self._lifecycle.discard(identifier, keeps_files=self._may_have_more(old, placement))
-                present.remove(identifier)
-        for node in nodes:  # a member that was replaced because of a damaged record has left its directory
+            if old is None or (new is not None and _address(old) in (None, _address(new))):
+                continue
+            if placement is not None and _is_unknown(old, placement):
+                raise FileExistsError(f"the recovered fleet does not know the member in {store.directory(identifier)}")
+
+            # A node that runs is drained in the background, and its successor waits for the next pass.
+            if self._supervisor.is_awake(identifier):
+                self._drain(key, identifier)
+                wanted.pop(identifier, None)
+                continue
+            async with store.lock(identifier):
+                await self._lifecycle.discard(identifier, keeps_files=self._may_have_more(old, placement))
+            present.remove(identifier)
+
+        # A member that was replaced because of a damaged record has left its directory, and a new one must start empty.
+        for node in nodes:
             if node.state == "joining" and not store.get(node.identifier) and store.directory(node.identifier).is_dir():
                 await store.set_directory_aside(node.identifier, key)
+
         for record in wanted.values():
             async with store.lock(record.identifier):
                 await self._save(record)
@@ -357,6 +382,8 @@ class LocalNodes:
         """Complete the result of `_record`. A node keeps its credentials while it accepts the same hosts."""
         if (membership := new.membership) is None:
             return new
+
+        # Earlier peers stay accepted for as long as the fleet trusts their hosts.
         peers = self._peer_hosts(new) | self._peer_hosts(old or new)
         hosts = {name: each for name, each in self._trust.certificates.items() if name in peers}
         issuers = {name: fingerprint(each) for name, each in hosts.items()}
@@ -365,6 +392,7 @@ class LocalNodes:
         else:
             names = [membership.own.name, membership.own.host.partition("@")[0]]
             credentials = self._trust.key.node_credentials(membership.journal, names, hosts.values())
+
         if old is not None and old.membership is not None and old.membership.is_ranged:
             membership = replace(membership, is_ranged=True)  # a recovered state may be from before the conversion
         return replace(new, membership=replace(membership, credentials=credentials, issuers=issuers))
@@ -380,6 +408,7 @@ class LocalNodes:
         if new == old:
             return
 
+        # Only a founder may turn from a single node into a member. Any other would bring a foreign journal along.
         before, after = old.membership if old is not None else None, new.membership
         gets_peers = old is not None and before is None and after is not None
         if gets_peers and after is not None and not after.is_founder:
@@ -388,6 +417,7 @@ class LocalNodes:
         if old is None and after is None:
             self.on_new_directory()
 
+        # A running process keeps the members and the roles that it has started with.
         if gets_peers or _has_skipped_members(before, after):
             await self._supervisor.restart(new.identifier)  # it runs as a single node
         elif before is not None and after is not None and before.roles != after.roles:
@@ -396,9 +426,11 @@ class LocalNodes:
 
     def _record(self, placement: Placement, node: Node) -> Cluster:
         """Return a node's record without its credentials."""
+        assert node.host == self._links.name
         hosts, cluster = self._state.hosts, Cluster(identifier=SYSTEM, account=DEFAULT_ACCOUNT, placement=SYSTEM)
         if placement.key != SYSTEM:
             cluster = self._state.clusters[node.slot.cluster]
+
         # A member that starts with an empty log takes this list for the voters, so it must not contain joining nodes.
         # A standby does no harm: it has the entry that added it, so it would not vote for such a member.
         voters = [each for each in placement.nodes if each.state == "member" or each.is_founder]
@@ -414,18 +446,22 @@ class LocalNodes:
             peers=tuple([PeerCluster(each.identifier, each.region, each.policy) for each in group if each != cluster]),
             is_ranged=not node.has_tables if node.slot.role == "full" else placement.layout != "full",
         )
+
         # The node in charge of jobs delivers the streams of all regions.
         cluster = replace(
             cluster,
             streams=tuple([stream for each in group for stream in each.stream_orders.streams]),
             last_stream_number=max((each.last_stream_number for each in group), default=0),
         )
+
+        # Only the founder makes a clone. All other nodes get their data from it, and may run immediately.
         status = cluster.status if node.is_founder and cluster.status in ("CREATING", "FAILED") else "ACTIVE"
         if status == "CREATING":
             cluster = replace(cluster, ranges=placement.source)
             if cluster.source is not None and (source := self._state.clusters.get(cluster.source.identifier)):
                 keys = [each.kms_key for each in self._group(source.placement) if each.account == cluster.account]
                 cluster = replace(cluster, source=replace(cluster.source, kms_keys=tuple(keys)))
+
         if placement.is_single:  # It keeps its tags, because the state has no other replica to be rebuilt from.
             return replace(cluster, status=status, streams=self._state.clusters[placement.key].streams)
         return replace(cluster, identifier=node.identifier, status=status, membership=membership, tags={}, receipts=())

@@ -89,11 +89,15 @@ def drain_obstacle(state: State, name: str) -> str:
     """Return why a host's members could not move even if all other hosts were up, or ""."""
     unwanted = {name, *(each.name for each in state.hosts.values() if each.is_draining)}
     capacity = Capacity(state.hosts, state.node_counts, state.hosts.keys() - unwanted, unwanted)
+
     for placement in state.placements.values():
+        # A draining host ranks last, so `choose` keeps it only if no other host fits its slot.
         is_here = any(node.host == name for node in placement.nodes)
         if is_here and (slot := choose(placement, capacity).get(state.hosts[name])):
             place = slot.region or "the fleet"
             return f"{place} has no other host for the members of host {name}: add one with `boreal fleet token`"
+
+        # Storage nodes with the only copies leave only while two zones remain (`scaling`).
         if placement.layout != "full" and any(node.host == name for node in placement.extras):
             region = state.hosts[name].region
             if len({state.hosts[each].zone for each in capacity.open if state.hosts[each].region == region}) < 2:
@@ -116,6 +120,9 @@ def choose(placement: Placement, capacity: Capacity, member_bytes: int = 0) -> d
 
     def rank(host: Host) -> tuple[object, ...]:
         zones = [each.zone for each in chosen if each.region == host.region]
+
+        # The order is: a member that is there, a node that is joining, a new host with room, a member that has been
+        # evicted, and a new host that would be filling.
         age: tuple[int, ...]
         if (node := nodes.get(host.name)) is None:
             age = 4 if capacity.is_filling(host.name, member_bytes) else 2, capacity.node_counts[host.name]
@@ -139,6 +146,8 @@ def choose(placement: Placement, capacity: Capacity, member_bytes: int = 0) -> d
         if (host := best(slot)) is None:
             return chosen
         chosen[host] = slot
+
+    # A standby is optional, so unlike a voter it never stays on an unwanted host.
     for slot in placement.standby_slots:
         if (host := best(slot)) is not None and host.name not in capacity.unwanted:
             chosen[host] = slot
@@ -157,6 +166,8 @@ def to_evict(name: str, sizes: Mapping[Placement, int], capacity: Capacity) -> s
     disk = capacity.disks[name]
     if not capacity.is_filling(name):  # free space fluctuates, so a move that has begun is finished
         sizes = {it: sizes[it] for it in sizes if it.key == disk.evicted and len(it.nodes) > len(it.slots)}
+
+    # A member is named only if its steward would then find another host, or it would block all other evictions.
     for placement in sorted(sizes, key=lambda each: (each.key != disk.evicted, -sizes[each]))[:EVICTION_TRIES_MAX]:
         trial = dataclasses.replace(capacity, disks={**capacity.disks, name: disk._replace(evicted=placement.key)})
         chosen = choose(placement, trial, sizes[placement])
@@ -167,9 +178,13 @@ def to_evict(name: str, sizes: Mapping[Placement, int], capacity: Capacity) -> s
 
 def with_node(placement: Placement, host: str, slot: Slot, *, is_founder: bool = False) -> Placement:
     """Add a founding member or a joining node."""
+    assert all(node.host != host for node in placement.nodes), "a host has at most one member of a journal"
+
+    # Numbers wrap around below those that gateways lease, and skip the ones in use.
     count = placement.last_number
     while any(node.number == count % _NUMBER_MAX + 1 for node in placement.nodes):
         count += 1
+
     is_standby = not is_founder and slot in placement.standby_slots
     node = Node(count % _NUMBER_MAX + 1, host, slot, "member" if is_founder else "joining", is_founder, is_standby)
     node = replace(node, has_tables=placement.layout == "full")
@@ -178,6 +193,7 @@ def with_node(placement: Placement, host: str, slot: Slot, *, is_founder: bool =
 
 def with_voter(placement: Placement, voter: Node) -> Placement:
     """Record that a node has the vote of its slot, and that its siblings have none."""
+    assert voter in placement.nodes
     changed = {each: replace(each, is_standby=each != voter) for each in (voter, *placement.siblings(voter))}
     return replace(placement, nodes=tuple([changed.get(each, each) for each in placement.nodes]))
 
@@ -196,6 +212,8 @@ def plan(placement: Placement, capacity: Capacity, member_bytes: int = 0) -> Pla
     chosen = {host.name: slot for host, slot in choose(placement, capacity, member_bytes).items()}
     if len(chosen) < len(placement.slots):
         return placement
+
+    # A joining node has nothing to lose, so it leaves as soon as it is no longer chosen.
     members = {node.host for node in placement.nodes if node.state == "member"}
     nodes = [
         replace(node, state="leaving")
@@ -204,6 +222,7 @@ def plan(placement: Placement, capacity: Capacity, member_bytes: int = 0) -> Pla
         for node in placement.nodes
     ]
     placement = replace(placement, nodes=tuple(nodes))
+
     if all(node.state != "leaving" for node in nodes):  # otherwise failing hosts could add nodes without end
         for host, slot in chosen.items():
             if all(node.host != host for node in nodes):

@@ -72,12 +72,16 @@ class Registry:
             self._require_valid(caller)
             return await self._operations.call(request, caller)
 
+        # A console repeats some reads every few seconds, so those use the copy as it is. Other reads refresh it.
         if type(request).__name__ in model.POLLED_OPERATIONS:
             return await run()
         if not isinstance(request, RestoreCluster) and model.ALL_OPERATIONS[type(request).__name__].method == "GET":
             with contextlib.suppress(Unavailable):  # clients look up endpoints, and must work without a quorum
                 await self._control.refresh()
             return await run()
+
+        # A change that is certain to be refused takes no turn at the system cluster. One that has been committed is
+        # acknowledged only when the connected hosts act on it.
         self._operations_in(caller.region).precheck(request, caller)
         try:
             with self.accounts.acting_for(caller.key.account):
@@ -119,6 +123,8 @@ class Registry:
         """Return the condition of a cluster's full members in its own region."""
         if (placement := self._state.placements.get(cluster.placement)) is None:
             return Condition(is_available=False, is_awake=False)
+
+        # Only a node that runs reports a load.
         hosts = [node.host for node in placement.nodes if node.identifier == cluster.identifier]
         loads = [self._loads.by_host.get(host, {}).get(cluster.identifier) for host in hosts]
         sizes = [load.size_bytes for load in loads if load is not None]
@@ -198,6 +204,7 @@ class Registry:
                     raise
 
     def _gets_last_backup(self, cluster: Cluster) -> bool:
+        """Check whether a deletion waits for a backup. Without a quorum it would wait forever."""
         if not cluster.takes_clients or not self._links.has_quorum(self._state.placements[cluster.placement]):
             return False
         return any(
@@ -218,11 +225,14 @@ class Registry:
             raise invalid("a multi-region cluster needs hosts in three regions")
         if 1 < len(slots) < MEMBERS:
             raise invalid("a multi-region cluster needs two peer regions, or one and a witness region")
+
+        # The slots of a single-region cluster are all equal.
         if len(set(slots)) > 1:
             self._check_regions([slot.region for slot in slots])
         self._choose(Placement("", slots), Capacity.of(self._state, self._links))
 
     def _choose(self, placement: Placement, capacity: Capacity) -> list[str]:
+        """Return a host for each slot, all in different zones. Raise ApiError if the fleet has too few."""
         count = len(placement.slots)
         hosts = list(choose(placement, capacity))[:count]
         if zone_count(hosts) < count:
@@ -285,6 +295,7 @@ class Registry:
         self._check_residency(regions)
 
     def _check_residency(self, regions: list[str]) -> None:
+        """Raise ApiError if a host in one of these regions forbids combining them (`region_sets`)."""
         regions = list(dict.fromkeys(filter(None, regions)))
         for host in self._state.hosts.values() if len(regions) > 1 else ():
             if host.region in regions and host.region_sets and not any(map(set(regions).issubset, host.region_sets)):
@@ -292,10 +303,14 @@ class Registry:
                 raise invalid(f"the regions {', '.join(regions)} may not be combined: region_sets allows {allowed}")
 
     def _place(self, group: list[Cluster], slots: list[Slot]) -> Changes:
+        """Return the records of a new journal and of its clusters. Raise ApiError if no hosts can take it."""
         first, capacity = group[0], Capacity.of(self._state, self._links)
         placement = replace(new_placement(slots, self._settings), release=self._state.hosts[self._links.name].release)
+        assert placement.key == first.identifier
+
+        # An empty cluster starts with all its members. One with data starts with one, and `repair` adds the others.
         founders = self._choose(placement, capacity)[: 1 if first.backup else None]
-        if first.source is not None:  # the clone is made from a member's files, and the repair loop replicates it
+        if first.source is not None:  # a clone is made from a member's files, and so on that member's host
             source = self._state.clusters[first.source.identifier]
             origin = self._state.placements[source.placement]
             founders = [
@@ -308,6 +323,7 @@ class Registry:
                 raise over_quota(
                     source.identifier, "hosts", "no host of the source has a working member and room: try again later"
                 )
+
         for host, slot in zip(founders, slots, strict=False):
             placement = with_node(placement, host, slot, is_founder=True)
         status = "ACTIVE" if first.source is None and first.backup is None else "CREATING"

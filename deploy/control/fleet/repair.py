@@ -76,6 +76,8 @@ class Repair:
     def steward(self, placement: Placement) -> Node | None:
         """Return this host's member of a placement if this host is its steward."""
         nodes = [node for node in placement.nodes if node.slot.role == "full" and node.state == "member"]
+
+        # A failing member is the steward only if there is no other, so that some host still plans the repair.
         up = [node for node in nodes if self._links.is_up(node.host)]
         first = min(up, key=lambda node: not self._links.can_run(node.host, placement), default=None)
         return first if first is not None and first.host == self._links.name else None
@@ -84,19 +86,28 @@ class Repair:
         """Return the changes for hosts that are gone: their unreplicated clones fail, and empty hosts are deleted."""
         state = self._state
         self._observe(machine.monotonic())  # a host that has just started had heard no other at its last check
+
+        # A host is gone if it is silent, and is either lost or being drained.
         gone = Capacity.of(state, self._links, self.lost).unwanted & self._silent_since.keys() & state.hosts.keys()
         changes: Changes = {("host", name): None for name in gone if not state.node_counts[name]}
+
         for cluster in state.clusters.values() if gone else ():
-            # With fewer than three members, any host may be needed for a quorum. No client has used the files.
-            placement = state.placements[cluster.placement] if cluster.status in ("CREATING", "FAILED") else None
-            if cluster.awaits_backup:  # without a steward, no host would finish the deletion
+            # Without a steward, no host would take the last backup and finish the deletion.
+            if cluster.awaits_backup:
                 nodes = state.placements[cluster.placement].nodes
                 if gone.issuperset(node.host for node in nodes if node.slot.role == "full" and node.state == "member"):
                     changes["cluster", cluster.identifier] = changes["placement", cluster.placement] = None
-            if placement is not None and any(node.host in gone for node in placement.all_nodes):
-                if cluster.is_returning:
-                    changes["placement", placement.key] = emptied(placement)
-                    continue
+
+            # A clone may have fewer than three members, so any host may be needed for its quorum. No client has used
+            # its files. A cluster that returns from a backup starts over elsewhere, and any other clone fails.
+            if cluster.status not in ("CREATING", "FAILED"):
+                continue
+            placement = state.placements[cluster.placement]
+            if not any(node.host in gone for node in placement.all_nodes):
+                continue
+            if cluster.is_returning:
+                changes["placement", placement.key] = emptied(placement)
+            else:
                 failure = cluster.failure or Failure("INTERNAL_ERROR", "a host that was making the clone has been lost")
                 changes["cluster", cluster.identifier] = replace(cluster, status="FAILED", failure=failure)
                 changes["placement", placement.key] = replace(placement, nodes=(), extras=())
@@ -108,21 +119,31 @@ class Repair:
         return sum(self._file_bytes(node.identifier) for node in own if placement.layout != "converting")
 
     async def _evict(self) -> None:
+        """Name the member that should leave this host's disk, or none. Its steward then moves it."""
         name, capacity = self._links.name, Capacity.of(self._state, self._links, self.lost)
+
+        # An eviction that has been announced is reconsidered even when the disk has room again, to withdraw it.
         is_needed = capacity.is_filling(name) or self._links.present[name].evicted
         placements = self._state.placements.values() if is_needed and not self.is_paused else ()
         sizes = {each: size for each in placements if (size := self._member_bytes(each))}
         self._links.announce(evicted=to_evict(name, sizes, capacity))
 
     def _observe(self, now: float) -> None:
+        """Update which hosts are lost and which members are broken, given the monotonic time."""
         hosts, present = self._state.hosts, self._links.present
+
+        # A host that any other hears is not silent, or one failed link would have it replaced. An operator who drains a
+        # host has explained its silence, so it does not count toward a pause.
         heard = set(present).union(*(each.hears for each in present.values()))
         counted = {name for name, host in hosts.items() if not host.is_draining}
         self.is_paused = 3 * len(counted - heard) >= len(counted)
+
         # During a pause the time does not run, so that the last hosts of a region that returns are not replaced.
         earlier = {} if self.is_paused else self._silent_since
         self._silent_since = {name: earlier.get(name, now) for name in hosts.keys() - heard}
         self.lost = frozenset(name for name, since in self._silent_since.items() if now - since > self._lost_seconds)
+
+        # A member that fails gets as long to recover as a silent host, unless its files are known to be damaged.
         failing = [(name, key) for name, each in present.items() for key in each.placements_where(_is_repairable)]
         self._failing_since = {each: now if self.is_paused else self._failing_since.get(each, now) for each in failing}
         self._broken = {each for each, since in self._failing_since.items() if now - since > self._lost_seconds}
@@ -131,38 +152,45 @@ class Repair:
         )
 
     async def _check(self) -> None:
+        """Start work on the placements that are due, as far as this host has turns for them."""
         now, links = machine.monotonic(), self._links
         self._observe(now)
         capacity, own = Capacity.of(self._state, links, self.lost), links.present[links.name]
+
+        # The attempts to wake a cluster are limited, but start over when a host or a member comes or goes.
         period = (now // WAKE_PERIOD_SECONDS, set(filter(links.is_up, links.present)), set(self._failing_since))
         if period != self._period:
             self._period, self._wake_counts = period, Counter()
-        inputs = (
-            own,
-            capacity.open,
-            capacity.unwanted,
-            capacity.disks,
-            period,
-            self._broken,
-            [each.unfit for each in links.present.values()],
-        )
+
+        # Planning thousands of placements twice a second is expensive. It is skipped if nothing was due the last time,
+        # and nothing that it depends on has changed. The host's own presence stands for the version of the state.
+        unfit = [each.unfit for each in links.present.values()]
+        inputs = (own, capacity.open, capacity.unwanted, capacity.disks, period, self._broken, unfit)
         if inputs == self._settled or own.is_stopping:
             return
         due = [key for key, each in self._state.placements.items() if self._is_due(each, capacity)]
         self._settled = None if due else inputs
+
+        # The placement that was tried longest ago goes first, so that one whose repair fails cannot starve the others.
+        # Every repair needs the system cluster, which therefore never waits for a turn.
         self._tried_at = {key: self._tried_at[key] for key in due if key in self._tried_at}
         for key in sorted(set(due) - self._running, key=lambda each: self._tried_at.get(each, 0.0)):
             has_turn = key == SYSTEM or len(self._running) < REPAIRS_MAX
-            if has_turn and now > self._tried_at.get(key, -PAUSE_SECONDS) + PAUSE_SECONDS:
-                placement = self._state.placements[key]
-                node = self._to_wake(placement) or self.steward(placement)
-                # A clone can take hours, and must not use up a turn in the meantime.
-                record = self._store.get(node.identifier) if node else None
-                if record and record.status != "CREATING" and not (record.ranges and placement.layout == "full"):
-                    self._running.add(key)
-                    self._tasks.spawn(self._work(key, record))
+            if not has_turn or now <= self._tried_at.get(key, -PAUSE_SECONDS) + PAUSE_SECONDS:
+                continue
+            placement = self._state.placements[key]
+            node = self._to_wake(placement) or self.steward(placement)
+            record = self._store.get(node.identifier) if node else None
+
+            # A clone can take hours, and must not use up a turn in the meantime. One that has been restored by range
+            # must first get its storage nodes (`ranged_clones`).
+            if record and record.status != "CREATING" and not (record.ranges and placement.layout == "full"):
+                self._running.add(key)
+                self._tasks.spawn(self._work(key, record))
+        assert len(self._running - {SYSTEM}) <= REPAIRS_MAX
 
     def _is_due(self, placement: Placement, capacity: Capacity) -> bool:
+        """Check whether this host has a step to take as a placement's steward, or a node of it to wake."""
         if self.steward(placement) is not None:
             if (status := self._status(placement)) == "FAILED":
                 return False
@@ -179,6 +207,8 @@ class Repair:
         successors = [node for node in self._working(placement) if node.slot not in filled]
         leaving = [node for node in placement.nodes if node.state == "leaving"]
         joining = [node for node in placement.nodes if node.state == "joining" and self._links.is_up(node.host)]
+
+        # Votes come before spare copies, so a standby whose slot has a voter joins last.
         joining.sort(key=lambda node: node.is_standby and node.slot in filled)
         return next(iter(successors + leaving + joining), None)
 
@@ -202,11 +232,15 @@ class Repair:
         down, or have to show whether it still fails. None of that need succeed, so the attempts are limited.
         """
         supervisor, count = self._supervisor, self._wake_counts[placement.key]
+
+        # A gateway with jobs runs once when another gateway is down, because that one may have been in charge.
         gateways = [each for each in placement.extras if each.slot.role == "gateway"]
         if not count and not all(self._links.is_up(each.host) for each in gateways):
             for each in gateways:
                 if each.host == self._links.name and supervisor.has_jobs(each.identifier):
                     return each
+
+        # A member with demand runs anyway, and an unfit one cannot.
         node = next((each for each in placement.nodes if each.host == self._links.name), None)
         if (
             node is None
@@ -214,16 +248,23 @@ class Repair:
             or supervisor.condition(node.identifier) is NodeCondition.UNFIT
         ):
             return None
+
+        # Waking a cluster for a lagging peer helps only if all members can run. Otherwise it runs once, for its jobs or
+        # to show whether its member has recovered.
         if self._is_reachable(placement):
             return node if count < CATCH_UPS_MAX and supervisor.has_lagging_peers(node.identifier) else None
         takes_over = self.steward(placement) is not None and supervisor.has_jobs(node.identifier)
         return node if not count and (takes_over or supervisor.condition(node.identifier).is_failing) else None
 
     def _planned(self, placement: Placement, capacity: Capacity) -> Placement:
+        """Return a placement with the nodes that should join or leave, given the hosts and the failing members."""
         links, key, voters = self._links, placement.key, placement.voters
         up = [node for node in placement.nodes if links.is_up(node.host)]
         useless = [node for node in up if links.present[node.host].condition(key, node.number) is NodeCondition.UNFIT]
         broken = [node for node in placement.nodes if (node.host, key) in self._broken]
+
+        # A broken member is replaced like one on a lost host. If that plan changes nothing although its host has room,
+        # no other host can take it.
         size_bytes = self._member_bytes(placement)
         if len(broken) == 1:  # if several members fail, the cause is probably not in their files
             planned = plan(placement, Capacity.of(self._state, links, [*self.lost, broken[0].host]), size_bytes)
@@ -231,6 +272,7 @@ class Repair:
                 useless += broken  # no other host can take it
         else:
             planned = plan(placement, capacity, size_bytes)
+
         # A node may have recovered since it was found broken, and must not count toward the quorum that removes it.
         others = [each for each in voters if each not in useless[:1] and links.can_run(each.host, placement)]
         if useless and 2 * len(others) > len(voters):
@@ -240,9 +282,13 @@ class Repair:
         return planned
 
     async def _work(self, key: str, record: Cluster) -> None:
+        """Wake a node, and take all steps of its placement that are possible now."""
+        assert key in self._running
         try:
             self._tried_at[key] = machine.monotonic()
             self._wake_counts[key] += 1
+
+            # The node's demand has the other hosts run theirs, which gives the journal its quorum.
             if record.status == "ACTIVE":
                 async with self._supervisor.awake(record.identifier):
                     while await self._step(key):
@@ -256,38 +302,58 @@ class Repair:
 
     async def _step(self, key: str) -> bool:
         """Take one step if this host is the steward, and return whether it did."""
+        # The plan is committed before Raft changes, so that a successor of this steward finishes the same change.
         await self._control.change(partial(self._plan, key))
         placement = self._state.placements.get(key)
         if placement is None or self.steward(placement) is None:
             return False
+
         if (node := self._next(placement)) is None:
             if not (release := self._new_release(placement)):
                 return False
             for each in () if placement.is_single else placement.nodes:  # a single node only had to start
                 await self._orders.send(placement, "confirm", each)
             done = replace(placement, release=release)
-        elif node.state == "member":
+        elif node.state == "member":  # a standby whose slot has no voter
             await self._orders.give_vote(placement, node)
             done = with_voter(placement, node)
         elif node.state == "joining":
-            for each in placement.nodes:  # a node that runs but has not been added would fill the log with refusals
-                if each.state == "joining":
-                    await self._orders.send(placement, "add", each)
-            await self._orders.send(placement, "confirm" if node.is_standby else "promote", node)
-            nodes = [replace(each, state="member") if each == node else each for each in placement.nodes]
-            done = replace(placement, nodes=tuple(nodes))
-            logger.info("cluster %s: added a member on host %s", key, node.host)
+            done = await self._add(placement, node)
         else:
-            for each in self._working(placement):
-                if each in placement.siblings(node) and not each.is_standby:  # a takeover may not be recorded yet
-                    await self._orders.give_vote(placement, each)
-            if self._is_reachable(placement):
-                await self._links.call(node.host, RETIRE, (node.identifier, node.number))
-            await self._orders.send(placement, "remove", node)
-            done = replace(placement, nodes=tuple([each for each in placement.nodes if each != node]))
-            logger.info("cluster %s: removed the member on host %s", key, node.host)
+            done = await self._remove(placement, node)
+
+        # If the placement has changed meanwhile, the result is dropped. The next step repeats whatever is still needed.
         await self._control.change(lambda: {("placement", key): done} if self._is_current(placement) else {})
         return True
+
+    async def _add(self, placement: Placement, node: Node) -> Placement:
+        """Add a node to Raft and wait until it has caught up. Return the placement in which it is a member."""
+        assert node.state == "joining"
+        for each in placement.nodes:  # a node that runs but has not been added would fill the log with refusals
+            if each.state == "joining":
+                await self._orders.send(placement, "add", each)
+        await self._orders.send(placement, "confirm" if node.is_standby else "promote", node)
+
+        logger.info("cluster %s: added a member on host %s", placement.key, node.host)
+        nodes = [replace(each, state="member") if each == node else each for each in placement.nodes]
+        return replace(placement, nodes=tuple(nodes))
+
+    async def _remove(self, placement: Placement, node: Node) -> Placement:
+        """Remove a node from Raft. Return the placement without it, which lets its host set its files aside."""
+        assert node.state == "leaving"
+
+        # The node may have taken its slot's vote in a takeover that is not recorded yet.
+        for each in self._working(placement):
+            if each in placement.siblings(node) and not each.is_standby:
+                await self._orders.give_vote(placement, each)
+
+        # Stopping it first spares its clients an error, but the removal may need its vote if another member is down.
+        if self._is_reachable(placement):
+            await self._links.call(node.host, RETIRE, (node.identifier, node.number))
+        await self._orders.send(placement, "remove", node)
+
+        logger.info("cluster %s: removed the member on host %s", placement.key, node.host)
+        return replace(placement, nodes=tuple([each for each in placement.nodes if each != node]))
 
     def _is_current(self, placement: Placement) -> bool:
         return self._state.placements.get(placement.key) == placement
@@ -305,11 +371,15 @@ class Repair:
         node = self.steward(placement) if placement is not None else None
         if placement is None or node is None or (local := self._store.get(node.identifier)) is None:
             return {}
+
+        # If its members have no tables, it also needs its storage nodes, and a gateway in each region.
         is_complete = len(placement.voters) >= len(placement.slots)
         if placement.layout != "full":
             is_complete &= all(node.state == "member" for node in placement.extras) and all(
                 any(node.slot == slot for node in placement.extras) for slot in placement.slots_of("gateway")
             )
+
+        # Only the steward's own record says how the clone has ended. All peers get that result.
         return {
             ("cluster", each.identifier): replace(
                 each,

@@ -119,14 +119,21 @@ class Scaler:
         self._placement, self._fleet = placement, fleet
         self._earlier, self._since = self._since, {}
         is_full = placement.layout == "full"
+
+        # Earlier decisions are carried out first, so that the counts below reflect them.
         for node in self._nodes("gateway") + (self._nodes("storage") if is_full else []):
             self._advance(node, member.storage.get(node.name, StorageState()))
+
+        # The load is that of the nodes which run SQL now. A gateway on an unwanted host still serves, but does not
+        # count as one that the region has.
         settings, gateways = self._settings, self._nodes("gateway", ("joining", "member"))
         gateways = [node for node in gateways if node.host not in fleet.capacity.unwanted]
         serving = (self._nodes("full", ("member",)) if is_full else []) + self._nodes("gateway", ("member",))
         loads = [load for load in map(fleet.load_of, serving) if load.is_ready]
         busy = fmean([load.busy for load in loads] or [0.0])
         clients = sum(load.active_count for load in loads)
+
+        # Members without tables run no SQL, so their region needs gateways whatever the settings say.
         count_min = 0 if is_full else GATEWAYS_MIN
         count_max = max(settings.gateways_max if settings.storage_nodes_max else 0, count_min)
         # Analytic queries would be many times slower at a gateway, which has no columns.
@@ -134,14 +141,20 @@ class Scaler:
         # A node without active clients can look busy too: with the commits of others, or on an overloaded host.
         is_busy = may_grow and busy > BUSY_SHARES[1] and clients > len(loads)
         is_calm = busy < BUSY_SHARES[0] or clients <= len(self._nodes("full"))
+
+        # The conditions are named after the gateways, so each change of those starts their time over.
         must_grow = self._has_lasted(("busy", *gateways), settings.grow_seconds, holds=is_busy)
         may_shrink = self._has_lasted(("calm", *gateways), settings.shrink_seconds, holds=is_calm)
+
+        # A gateway reads from storage nodes, so those come before the first gateway and go after the last.
         is_read = must_grow or bool(self._nodes("gateway"))
         is_unread = self._has_lasted("unread", settings.shrink_seconds, holds=not is_read and (is_calm or not may_grow))
         if is_full:
             self._scale_storage(member.size_bytes, full_bytes_max, is_read=is_read, may_shrink=is_unread)
         else:
             self._scale_only_copies(member, full_bytes_max)
+
+        # At most one gateway comes or goes in a step. One that is not ready goes first.
         if len(gateways) < count_min:  # also on a full host, because reads and deletions need one
             hosts = set(self._hosts(fleet.capacity.disks)) - {node.host for node in gateways}
             self._add("gateway", sorted(hosts.intersection(fleet.capacity.open) or hosts))
@@ -158,9 +171,12 @@ class Scaler:
         load, is_gateway = self._fleet.load_of(node), node.slot.role == "gateway"
         is_up, is_unwanted = self._fleet.capacity.is_up(node.host), node.host in self._fleet.capacity.unwanted
         is_in_the_way = is_up and not is_gateway and not self._fleet.capacity.has_room(node.host, 1)
+
+        # A node goes immediately if its host is gone, or if it is a storage node on a disk without room.
         if (is_unwanted and not is_up) or is_in_the_way:
             self._change(node, None)
         elif node.state == "leaving" and is_gateway:
+            # A gateway waits for its clients to move, but does not hold up the drain of its host for good.
             is_overdue = self._has_lasted(("drained", node), self._settings.shrink_seconds, holds=is_unwanted)
             if is_overdue or self._has_lasted(node, UNUSED_SECONDS, holds=is_up and not load.client_count):
                 self._change(node, None)
@@ -168,6 +184,7 @@ class Scaler:
             if not (stored.replica_count and self._nodes("gateway")):  # the members have every row
                 self._change(node, None)
         elif is_unwanted and is_gateway:
+            # If only gateways run SQL, a successor on a host that stays must be ready first.
             hosts = {each.host for each in self._nodes("gateway", ("member",)) if self._fleet.load_of(each).is_ready}
             if self._placement.layout == "full" or hosts.difference(self._fleet.capacity.unwanted):
                 self._change(node, replace(node, state="leaving"))
@@ -177,15 +194,20 @@ class Scaler:
     def _scale_storage(self, size_bytes: int, full_bytes_max: float, *, is_read: bool, may_shrink: bool) -> None:
         """Add or remove the storage nodes of a cluster whose members have every row."""
         settings, fleet, nodes = self._settings, self._fleet, self._nodes("storage", ("joining", "member"))
+
+        # The count stays as it is while it lies between `least` and `most`, so a size near a limit changes nothing.
         kept = storage_count(settings, SIZE_MARGIN * size_bytes, full_bytes_max)
         least = max(storage_count(settings, size_bytes, full_bytes_max), REPLICAS * is_read)
         most = max(kept, 0 if may_shrink else REPLICAS)
         wanted = min(max(least, min(len(nodes), most)), max(settings.storage_nodes_max, is_read))
         staying = [node for node in nodes if node.host not in fleet.capacity.unwanted]
+
         # Members keep the journal while some range has no replica, so all ranges must fit.
         room_bytes = sum(fleet.capacity.disks[name].room_bytes for name in self._hosts(fleet.capacity.open))
         if len(staying) < wanted and (nodes or room_bytes > REPLICAS * size_bytes) and self._add_storage():
             return
+
+        # The nodes that work are kept. While gateways read from them, the others leave only when those are complete.
         staying = sorted(staying, key=lambda node: (not fleet.capacity.is_up(node.host), node.state != "member"))
         del staying[wanted:]
         if not self._nodes("gateway") or (staying and all(node.state == "member" for node in staying)):
@@ -197,6 +219,8 @@ class Scaler:
         settings, capacity, staying, draining = self._settings, self._fleet.capacity, [], []
         states = {node: member.storage.get(node.name, StorageState()) for node in self._nodes("storage")}
         is_served = any(each.is_complete for each in states.values())
+
+        # Each node is on its way out, on an unwanted host, or staying. One goes only when it has no replica left.
         for node, stored in states.items():
             is_down = self._has_lasted(("down", node), settings.host_lost_seconds, holds=not stored.is_reachable)
             is_down |= node.host in capacity.unwanted and not (capacity.is_up(node.host) or stored.is_reachable)
@@ -210,6 +234,8 @@ class Scaler:
                 staying.append(node)
                 if stored.is_complete:
                     self._change(node, replace(node, state="member"))
+
+        # A node is added for the size, in place of one whose disk is filling, or for a second zone.
         size_bytes, zones = member.size_bytes, self._zones(staying)
         roomy = [node for node in staying if not capacity.is_filling(node.host)]
         wanted = max(storage_count(settings, size_bytes, full_bytes_max), REPLICAS)
@@ -217,6 +243,8 @@ class Scaler:
             self._add_storage()
         elif len(zones) < REPLICAS:
             self._add_storage(outside=zones)
+
+        # A node is surplus only if all are staying and safe, and each has room for a further share.
         is_surplus = len(staying) == len(states) > storage_count(settings, SIZE_MARGIN * size_bytes, full_bytes_max)
         is_surplus = is_surplus and all(
             states[node].is_safe and not capacity.is_filling(node.host, REPLICAS * size_bytes / len(staying))
@@ -224,6 +252,8 @@ class Scaler:
         )
         if self._has_lasted("surplus", settings.shrink_seconds, holds=is_surplus):
             draining += reversed(staying)
+
+        # One node starts leaving in a step, and only if reachable nodes in two zones remain.
         for node in draining:
             if len(self._zones([each for each in staying if each != node and states[each].is_reachable])) >= REPLICAS:
                 self._change(node, replace(node, state="leaving"))
@@ -242,11 +272,15 @@ class Scaler:
         return bool(hosts)
 
     def _add_gateway(self, storage: Mapping[str, StorageState]) -> None:
+        """Add a gateway to a busy region, unless an earlier addition has yet to show its effect."""
         nodes, hosts = self._nodes("gateway") + self._nodes("storage"), self._hosts(self._fleet.capacity.open)
         is_joining = any(node.state == "joining" and self._fleet.capacity.is_up(node.host) for node in nodes)
         states = [storage.get(node.name, StorageState()) for node in self._nodes("storage", ("member",))]
         if is_joining or not any(each.is_complete for each in states):
             return
+
+        # A gateway that is leaving still runs, so keeping it is quicker than starting another. A new one prefers a host
+        # that already serves the cluster and has a free core.
         if leaving := [node for node in self._nodes("gateway", ("leaving",)) if node.host in hosts]:
             self._change(leaving[0], replace(leaving[0], state="member"))
         elif len(self._nodes("gateway")) < self._settings.gateways_max:
@@ -258,6 +292,9 @@ class Scaler:
 
     def _add(self, role: Role, hosts: Collection[str]) -> None:
         """Add a node on the best of these hosts, if there is any."""
+        assert role in ("gateway", "storage")
+
+        # Nodes that the cluster cannot do without are spread over zones. Then disk space or idle time decides.
         placement, capacity = self._placement, self._fleet.capacity
         is_spread = role == "storage" or placement.layout != "full"
         zones = [capacity.hosts[node.host].zone for node in self._nodes(role) if is_spread]
@@ -271,6 +308,8 @@ class Scaler:
             self._placement = replace(placement, extras=(*placement.extras, node), last_extra=node.number)
 
     def _change(self, old: Node, new: Node | None) -> None:
+        """Replace a gateway or a storage node, or remove it if `new` is None."""
+        assert new is None or (new.number, new.host, new.slot) == (old.number, old.host, old.slot)
         extras = [new if node == old else node for node in self._placement.extras]
         self._placement = replace(self._placement, extras=tuple(filter(None, extras)))
 

@@ -55,13 +55,18 @@ class SetAside:
         return sorted(self._unknown)
 
     async def _check(self) -> None:
+        """Compare each new directory with its cluster, and erase those that are no longer needed."""
         found, failure = self._store.all_set_aside(), None
         self._unknown &= found.keys()
         self._contained &= found.keys()
+
+        # A cluster without a quorum must not keep the others' directories waiting, so its error is raised last.
         for directory, key in found.items():
             if (directory / DIFFERS_NAME).exists():
                 continue  # even if the cluster is deleted, which may be a step in replacing it with this copy
+
             placement = self._state.placements.get(key)
+            assert directory not in self._unknown & self._contained
             is_replaced = placement is not None and len(placement.voters) >= len(placement.slots)
             if key in self._state.deleted or (directory in self._contained and is_replaced):
                 await self._store.erase_set_aside(directory)
@@ -74,6 +79,8 @@ class SetAside:
             raise failure
 
     async def _decide(self, directory: Path, placement: Placement | None) -> None:
+        """Find out whether a cluster has the last event of a directory. Raise Unavailable if no member answers."""
+        # The wake time is 0 unless the member has stopped cleanly. Its note may then be older than its files.
         note = read_history(directory) if read_wake_time(directory) != 0 else None
         is_contained = await self._ask(placement, note.end) if note and placement else None
         if is_contained:
@@ -81,10 +88,12 @@ class SetAside:
         elif is_contained is None:
             self._unknown.add(directory)
         else:
+            # The verdict is stored, because the cluster may later drop the events that prove it.
             await asyncio.to_thread(write_note, directory, DIFFERS_NAME, "")
             logger.error("%s has commits that its cluster lacks. %s", directory, HistoryDiffers.next_step)
 
     async def _ask(self, placement: Placement, end: ChainEnd) -> bool | None:
+        """Return whether a cluster has an event, or None if no member retains that position. Raises Unavailable."""
         has_answer = False
         for node in placement.nodes:  # the oldest member tends to retain the most
             if node.state == "member" and self._links.can_run(node.host, placement):

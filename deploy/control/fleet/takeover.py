@@ -56,13 +56,18 @@ class Takeover:
 
     async def wait_for_standbys(self) -> None:
         """Wait until this host, which has announced that it stops, has no vote that a standby could take."""
+        assert not self._links.is_up(self._links.name)
+
+        def has_successor() -> bool:
+            return any(
+                each.state == "member" and self._links.is_up(each.host) and self._loads.of(each).is_ready
+                for placement, node, voters in self._ready_nodes()
+                if node in voters
+                for each in placement.siblings(node)
+            )
+
         deadline = machine.monotonic() + STOP_SECONDS_MAX
-        while machine.monotonic() < deadline and any(  # noqa: ASYNC110 - there is no event to wait for
-            each.state == "member" and self._links.is_up(each.host) and self._loads.of(each).is_ready
-            for placement, node, voters in self._ready_nodes()
-            if node in voters
-            for each in placement.siblings(node)
-        ):
+        while machine.monotonic() < deadline and has_successor():  # noqa: ASYNC110 - there is no event to wait for
             await asyncio.sleep(CHECK_SECONDS)
 
     def _ready_nodes(self) -> Iterator[tuple[Placement, Node, list[Node]]]:
@@ -71,6 +76,8 @@ class Takeover:
             cluster = self._state.clusters.get(cluster_of(identifier))
             if cluster is None or not load.is_ready or not (placement := self._state.placements.get(cluster.placement)):
                 continue
+
+            # The voters come from the node's own log, because the placement learns of a takeover only afterward.
             for node in placement.nodes:
                 is_own = (node.host, node.identifier, node.state) == (self._links.name, identifier, "member")
                 if is_own and node.slot in placement.standby_slots:
@@ -114,10 +121,14 @@ class Takeover:
         return not load.is_ready or (self._loads.of(own).active_count > 0 and not load.active_count)
 
     def _must_yield(self, voter: Node, now: float) -> bool:
+        """Check whether a voter loses its vote. A host that stops has asked for that, so no time has to pass."""
         is_stopping = voter.host in self._links.present and not self._links.is_up(voter.host)
         return is_stopping or now - self._useless_since.get(voter, now) >= TAKEOVER_SECONDS
 
     async def _take(self, placement: Placement, node: Node) -> None:
+        """Make a node on this host the only voter of its slot."""
+        assert node.host == self._links.name
+        assert placement.key in self._running
         try:
             async with self._supervisor.awake(node.identifier):  # the cluster must not fall asleep with four voters
                 await self._orders.give_vote(placement, node)

@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Set
 from functools import partial
 from typing import NamedTuple, Protocol, TypeVar
 
@@ -67,6 +67,8 @@ MEASURE_PAUSE_FACTOR = 100
 GROWTH_BYTES_MIN = 256 << 10
 """A folder's record is updated when its size has changed by this much, and by a 64th."""
 _KIND = "backup"
+_REMOVAL = ""
+"""The key of the job that removes the backups which have expired or were deleted."""
 _INCOMPLETE = "the cluster was deleted without a last backup, so its last commits may be missing"
 Result = TypeVar("Result")
 
@@ -161,6 +163,8 @@ class Backups:
         self._jobs: dict[str, _Job] = {}
         self._watched: dict[str, Cluster] = {}  # the members in charge that have run since their last check
         self._measured: dict[str, tuple[float, float]] = {}  # the monotonic end of the last listing, and its seconds
+        self._checked_at: dict[str, float] = {}  # the monotonic start of the last job
+        self._erasures: dict[str, int] = {}  # the latest erasure (µs) as of the last job
         self._storage_nodes: list[Cluster] = []
         self._refused: set[str] = set()
         self._removal_pause_seconds = RETRY_SECONDS
@@ -180,53 +184,65 @@ class Backups:
 
     async def run(self) -> None:
         """Work until the task is canceled."""
-        settings, erasures, checked_at = self._settings, dict[str, int](), dict[str, float]()
+        settings = self._settings
         async with asyncio.TaskGroup() as tasks:
             if settings.backup_target:
                 tasks.create_task(self._allow_uploads())
                 tasks.create_task(self._count_bytes())
+
             while True:
+                # A backup is requested by the API, or by a deletion.
                 now, points = machine.monotonic(), self._scope.tables.read(POINTS).values()
                 requested = {each.key for each in points if each.status == "CREATING"}
                 usable = [each for each in self._store.all() if each.takes_clients or each.awaits_backup]
                 requested.update(each.journal_key for each in usable if each.awaits_backup)
                 if not (settings.backup_target or settings.fleet_host or requested):
                     return  # Without a target or another host, no work can be requested later.
+
+                # A host without a target still takes on requests, so that they fail instead of waiting forever.
                 self._storage_nodes = [each for each in self._store.all() if each.is_storage_node]
                 wanted = [each for each in usable if settings.backup_target or each.journal_key in requested]
                 records = {each.journal_key: each for each in wanted if self._scope.is_in_charge(each)}
-                for known in (
-                    self.latest,
-                    self._errors,
-                    self._watched,
-                    self.checks,
-                    self._measured,
-                    erasures,
-                    checked_at,
-                ):
-                    for key in known.keys() - records.keys():
-                        del known[key]
-                self._warnings = {each: message for each, message in self._warnings.items() if each[0] in records}
-                due_at = now - min(settings.backup_seconds / 10, CHECK_SECONDS_MAX)
+                self._forget_others(records.keys())
+
                 pause_seconds = POLL_SECONDS * max(1, len(usable) / CLUSTERS_PER_POLL)
-                for key in sorted(records, key=lambda each: checked_at.get(each, due_at)):
-                    record, erased_us = records[key], erasures.get(key, 0)
-                    if self._supervisor.is_awake(record.identifier):
-                        erased_us = read_erasure(self._store.directory(record.identifier))
-                        self._watched[key] = record
-                    if key in self._watched and (self._needs_help(record) or self._must_measure(record)):
-                        checked_at.pop(key, None)
-                    job = _Job(key in requested or erased_us != erasures.get(key, 0), record.owner)
-                    is_due = checked_at.get(key, due_at) <= due_at and machine.monotonic() < now + pause_seconds
-                    if (job.is_requested or is_due) and self._has_turn(key, job):
-                        self._jobs[key], erasures[key], checked_at[key] = job, erased_us, now
-                        task = tasks.create_task(self._run_job(key, self._work(record)))
-                        # Most jobs only list a folder. Without this wait, each would use up a turn for a whole round.
-                        await asyncio.wait([task], timeout=LISTING_SECONDS_MAX * is_due)
-                if "" not in self._jobs and self._scope.keeps_target():
-                    self._jobs[""] = _Job(False, "")
-                    tasks.create_task(self._run_job("", self._remove_deleted()))
+                await self._start_jobs(tasks, records, requested, now, pause_seconds)
+                if _REMOVAL not in self._jobs and self._scope.keeps_target():
+                    self._jobs[_REMOVAL] = _Job(False, "")
+                    tasks.create_task(self._run_job(_REMOVAL, self._remove_deleted()))
                 await asyncio.sleep(pause_seconds)
+
+    def _forget_others(self, keys: Set[str]) -> None:
+        """Keep only what is known about these clusters, of which this host is in charge."""
+        tables = self.latest, self.checks, self._errors, self._watched, self._measured, self._erasures, self._checked_at
+        for known in tables:
+            for key in known.keys() - keys:
+                del known[key]
+        self._warnings = {each: message for each, message in self._warnings.items() if each[0] in keys}
+
+    async def _start_jobs(
+        self, tasks: asyncio.TaskGroup, records: dict[str, Cluster], requested: Set[str], now: float, seconds_max: float
+    ) -> None:
+        """Start the requested jobs that have a turn, and for `seconds_max` from `now` also the scheduled ones."""
+        checked_at, erasures = self._checked_at, self._erasures
+        due_at = now - min(self._settings.backup_seconds / 10, CHECK_SECONDS_MAX)
+        for key in sorted(records, key=lambda each: checked_at.get(each, due_at)):
+            # Only a node that runs can erase rows or add to its folder, so the files of the others are not read.
+            record, erased_us = records[key], erasures.get(key, 0)
+            if self._supervisor.is_awake(record.identifier):
+                erased_us = read_erasure(self._store.directory(record.identifier))
+                self._watched[key] = record
+            if key in self._watched and (self._needs_help(record) or self._must_measure(record)):
+                checked_at.pop(key, None)
+
+            # A new erasure counts as a request, because the backup keeps the erased rows until the next one.
+            job = _Job(key in requested or erased_us != erasures.get(key, 0), record.owner)
+            is_due = checked_at.get(key, due_at) <= due_at and machine.monotonic() < now + seconds_max
+            if (job.is_requested or is_due) and self._has_turn(key, job):
+                self._jobs[key], erasures[key], checked_at[key] = job, erased_us, now
+                task = tasks.create_task(self._run_job(key, self._work(record)))
+                # Most jobs only list a folder. Without this wait, each would use up a turn for a whole round.
+                await asyncio.wait([task], timeout=LISTING_SECONDS_MAX * is_due)
 
     async def _count_bytes(self) -> None:
         while True:
@@ -243,6 +259,8 @@ class Backups:
             return is_urgent
         if self.latest[key].has_failed:
             return False
+
+        # Listing a large folder is expensive, so an urgent count is repeated in proportion to its cost.
         ended_at, seconds = self._measured.get(key, (-math.inf, 0.0))
         if is_urgent:
             pause_seconds = min(max(POLL_SECONDS, MEASURE_PAUSE_FACTOR * seconds), pause_seconds)
@@ -256,6 +274,7 @@ class Backups:
         return Contents({item.name: item.byte_count for item in items})
 
     async def _allow_uploads(self) -> None:
+        """Keep renewing the permissions of running nodes to upload. One that is not renewed ends by itself."""
         until: dict[str, float] = {}
         while True:
             now = machine.monotonic()
@@ -263,12 +282,16 @@ class Backups:
             # An account can fill the target long before a permission ends, so it loses that immediately.
             overflowing = {name for name, each in records.items() if self.shares.overflows(each.account)}
             until = {name: end for name, end in until.items() if end > now and name not in overflowing}
+
+            # A permission is renewed after half its time, and counts from before the check.
             running = [each for each in records.values() if self._supervisor.is_running(each.identifier)]
             due = [each for each in running if until.get(each.identifier, 0) < now + UPLOAD_SECONDS / 2]
             self._refused &= records.keys()
             for record, may_upload in zip(due, await asyncio.gather(*map(self._may_upload, due)), strict=True):
                 if may_upload:
                     until[record.identifier] = now + UPLOAD_SECONDS
+
+            # A confined node cannot be trusted to obey, so the broker enforces its permission.
             if self._store.isolation is not None:
                 self._store.isolation.uploaders = set(until)
             for record in running:  # in every round, because the process may be a new one
@@ -305,25 +328,31 @@ class Backups:
         return key not in self._jobs and len(alike) < JOBS_MAX and alike.count(job) < JOBS_MAX // 2
 
     async def _run_job(self, key: str, work: Awaitable[None]) -> None:
+        """Do the work of a job that has a turn. After a failure it keeps the turn for a while, to delay the retry."""
+        assert key in self._jobs
         try:
             await work
         except Exception as error:
             is_bug = not isinstance(error, BorealError | OSError)
             logger.warning("could not update the backups of %s: %s", key or "deleted clusters", error, exc_info=is_bug)
-            await asyncio.sleep(RETRY_SECONDS if key else self._removal_pause_seconds)
-            if not key:  # the target may forbid deletion for good
+            if key == _REMOVAL:  # the target may forbid deletion for good
+                await asyncio.sleep(self._removal_pause_seconds)
                 self._removal_pause_seconds = min(2 * self._removal_pause_seconds, CHECK_SECONDS_MAX)
+            else:
+                await asyncio.sleep(RETRY_SECONDS)
         else:
-            if not key:
+            if key == _REMOVAL:
                 self._removal_pause_seconds = RETRY_SECONDS
         finally:
             del self._jobs[key]
 
     async def _work(self, record: Cluster) -> None:
+        """Take a cluster's requested backups, and then its last or its scheduled one."""
         key, directory = record.journal_key, self._store.directory(record.identifier)
         points = self._scope.tables.read(POINTS).values() if self._jobs[key].is_requested else ()
         for point in (requested := [each for each in points if each.key == key and each.status == "CREATING"]):
             await self._take_requested(record, point)
+
         if record.awaits_backup:
             await self._take_last(record)
         elif self._settings.backup_target and (directory / DATA_NAME).exists():
@@ -341,8 +370,10 @@ class Backups:
         return self._settings.archive_of(folder)
 
     async def _take(self, record: Cluster, folder: str, *, expires: bool = False) -> Contents:
+        """Bring a folder up to date, and return its contents. With `expires`, also remove what is too old."""
         settings, store, address = self._settings, self._store, self._address(folder)
         options = [data_option(store, record), *[f"--encrypt-to={each}" for each in settings.backup_encrypt_to]]
+
         # The command wakes the cluster. Its gateways would then commit their leases, which the next backup would find.
         is_ranged = record.membership is not None and record.membership.is_ranged
         position = read_position(store.directory(record.identifier))
@@ -395,6 +426,8 @@ class Backups:
         key, directory, now = record.journal_key, self._store.directory(record.identifier), trusted_time()
         last, folder = read_outcome(directory, _KIND), record.backup_folder
         position, erased_us = read_position(directory), read_erasure(directory)
+
+        # What is known about another target or folder says nothing about this one.
         content = f"{self._address(folder)} {position}"
         if last.content.rpartition(" ")[0] != self._address(folder):
             last = Outcome(last.at, last.error)
@@ -402,11 +435,16 @@ class Backups:
             key,
             Backup(last.at, bool(last.error), last.began_at or max(record.created_at, record.recoverable_since) or now),
         )
+
+        # The schedule does not apply after a failure or an erasure, to the first backup, or if the member's own uploads
+        # have left something out.
         is_forced |= known.has_failed or not last.began_at or erased_us > last.erased_us
         is_forced |= self._lags(record) and (position is None or content != last.content)
         if not is_forced and abs(now - max(known.at, known.current_at)) < self._settings.backup_seconds:
             return ""
         try:
+            # A sleeping cluster whose position is that of its last backup is not woken, unless the folder has lost
+            # objects or is damaged. A running one has no stored position.
             await self._scope.require_target(self._scope.group(key))
             has_changed = await self._in_folder(folder, lambda target: prepare_rewrite(target, last.objects))
             if last.objects.has_events and not is_forced:  # a forced backup must not wait
@@ -422,6 +460,7 @@ class Backups:
             outcome = replace(last, at=trusted_time(), error=str(error) or repr(error))
             self.latest[key], self._errors[key] = Backup(outcome.at, True, known.current_at), outcome.error
             logger.error("cluster %s: the backup has failed: %s", record.identifier, error)
+
         if outcome != last:
             await write_outcome(directory, _KIND, outcome)
         return outcome.error
@@ -440,6 +479,7 @@ class Backups:
         return None
 
     async def _take_requested(self, record: Cluster, point: RecoveryPoint) -> None:
+        """Take a backup that the API has asked for, and record how it has ended."""
         directory, settings = self._store.directory(record.identifier), self._settings
 
         async def take() -> RecoveryPoint:
@@ -462,6 +502,8 @@ class Backups:
             size_bytes=self._store.accounts.size(point.key).size_bytes,
             completed_at=trusted_time(),
         )
+
+        # If another host has taken charge meanwhile, a failure is not recorded, so that host tries again.
         if new is not None or self._scope.is_in_charge(record):
             await self._update(lambda each: done if each == point else each)
 
@@ -481,6 +523,8 @@ class Backups:
             return True
 
         message = "" if await self._with_all_commits(record, take) else _INCOMPLETE
+
+        # Another host that has taken charge tries again. Otherwise the audit log records the loss.
         if message:
             if not self._scope.is_in_charge(record):
                 return
@@ -515,8 +559,11 @@ class Backups:
             return replace(point, sources=sources_of(self._scope.group(key)))
 
         def decide() -> Changes:
+            # The cluster may have been deleted before the transaction runs.
             if not self._scope.group(key):
                 return {}
+
+            # The growing backup gets a record once it has an event, without which it could not be restored.
             points = tables.read(POINTS)
             own, earlier = points.get(name), {}
             if (listed or last.objects).has_events and self._scope.is_in_charge(record):
@@ -537,6 +584,8 @@ class Backups:
                     erased_us=max(last.erased_us, own.erased_us if own else 0),
                     needs_secret_key=bool(settings.backup_encrypt_to),
                 )
+
+            # The other records need a look only if this one has changed, or there has been an erasure.
             if own is not None and updated(own) == points.get(name) and not erased_us:
                 return {}
             new = {each.identifier: each for each in points.values() if each.key == key and each.status != "CREATING"}
@@ -559,6 +608,7 @@ class Backups:
         await self._scope.tables.change(decide)
 
     async def _remove_deleted(self) -> None:
+        """Close the backups of clusters that are gone, and remove those that have expired or were deleted."""
         scope, settings, now, expired_at = self._scope, self._settings, trusted_time(), expiry_time()
 
         def closed_if_gone(point: RecoveryPoint) -> RecoveryPoint:
@@ -575,6 +625,9 @@ class Backups:
             ]
 
         await self._update(closed_if_gone)
+
+        # A restore may just have begun on another host, so the copy is refreshed. The records go last, so that an
+        # interrupted removal is repeated.
         if due():
             await scope.require_target([])
             await scope.tables.refresh()

@@ -322,33 +322,61 @@ class _ClusterProcess:
         loop.add_signal_handler(signal.SIGHUP, node.reload)
         self._streams.start(node.sql)
         self.moved.start()
+        await self._report_until_stop()
+
+        # The sessions are read again so that they can drain or move.
+        self._channel.offer(Stopping())
+        self._sessions.resume_reading()
+        if node.fatal is not None:
+            raise node.fatal
+        if self._receiving.done():
+            self._receiving.result()  # raises the error that ended the task, if there was one
+        self._note_jobs()
+
+        # A transaction that commits during the drain may leave work behind, and members may lack the last commits.
+        if self._demand != "none" and (self._sessions or self._has_peers):
+            return 0.0
+        return self._due_seconds()
+
+    async def _report_until_stop(self) -> None:
+        """Send `Status` and answer `Sleep` until the node must stop, has failed, or may sleep."""
+        node, (shortest, longest) = self._node, POLL_SECONDS
         sent: Status | None = None
         private_bytes, heartbeat_at = 0, 0.0
         meter, load = LoadMeter(node, self._earlier_bytes), None
-        shortest, longest = POLL_SECONDS
         while not self.must_stop and node.fatal is None:
             if self._must_reload:
                 self._must_reload = False
                 node.reload()
+
+            # New activity is noticed before a transition ends, so that it can still cancel the end of the demand.
             sleep_at = self._sleep_at()
             self._finish_transition()
             if self._shed is not None and self._demand == "active":
                 self.moved.shed(self._shed)
                 self._shed = None
+
             self._note_erasure()
             self._note_scrub()
             _note_archive(node)
+
+            # A `Sleep` is refused if the node has been used since the status that it answers. Otherwise the node exits,
+            # unless it has sessions or must first end its demand. It then refuses too, and pauses or ends the demand.
             is_paused = False
             is_refusal = self._asked is not None and self._asked.sleep_at != sleep_at
             if self._asked is not None and not is_refusal and not self._awaits_logins():
                 if not self._sessions and (self._demand == "none" or not self._has_peers):
-                    break
+                    return
                 is_refusal, is_paused = True, self._demand == "none"
                 if self._demand == "active":
                     self._begin_transition("ending", self._end_demand())
+
+            # Memory and load are measured only for a heartbeat, which is sent even if nothing has changed.
             if machine.monotonic() >= heartbeat_at or meter.is_outdated(load):
-                private_bytes, heartbeat_at, sent = self._memory_bytes(), machine.monotonic() + HEARTBEAT_SECONDS, None
-                load = meter.measure()
+                private_bytes, load, sent = self._memory_bytes(), meter.measure(), None
+                heartbeat_at = machine.monotonic() + HEARTBEAT_SECONDS
+
+            # If the channel is full, the next round tries again. The node pauses only once the service will know that.
             status = Status(sleep_at, private_bytes, is_refusal, self._demand, is_paused, load)
             if (status != sent or is_refusal) and self._channel.offer(status):
                 sent = status
@@ -357,21 +385,11 @@ class _ClusterProcess:
                 if is_paused:
                     await self._pause()
                     continue
+
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(shortest if self._asked else min(shortest + self._idle_seconds, longest)):
                     await self._changed.wait()
             self._changed.clear()
-        self._channel.offer(Stopping())
-        self._sessions.resume_reading()
-        if node.fatal is not None:
-            raise node.fatal
-        if self._receiving.done():
-            self._receiving.result()  # raises the error that ended the task, if there was one
-        self._note_jobs()
-        # A transaction that commits during the drain may leave work behind, and members may lack the last commits.
-        if self._demand != "none" and (self._sessions or self._has_peers):
-            return 0.0
-        return self._due_seconds()
 
     @property
     def _has_jobs(self) -> bool:
@@ -395,11 +413,15 @@ class _ClusterProcess:
                 self._scrub = note
 
     def _take_demand(self) -> None:
+        """Start needing the peers again, unless the node already does."""
         if self._demand in ("starting", "active"):
             return
         self._idle_until = machine.monotonic() + self._linger_seconds
         self._takeover_began = machine.monotonic()
         self._node.hasten_election()
+
+        # While its demand is only ending, the node's peers are still held, so it need not wait for them. Neither does a
+        # node that has no clients.
         if self._transition is not None:
             self._transition.cancel()
         if self._demand == "none" and self._node.config.node.kind not in ("witness", "storage node"):
@@ -409,24 +431,29 @@ class _ClusterProcess:
         self._changed.set()
 
     def _begin_transition(self, demand: Demand, work: Coroutine[None, None, None]) -> None:
+        assert (self._demand, demand) in (("none", "starting"), ("active", "ending"))
         self._demand, self._transition = demand, asyncio.create_task(work)
         self._transition.add_done_callback(lambda _: self._changed.set())
 
     def _finish_transition(self) -> None:
-        if self._transition is not None and self._transition.done():
-            self._transition.result()
-            self._transition = None
-            if self._demand == "ending":
-                self._demand = "none"
-                self._sessions.stop_reading()
-            else:
-                self._demand, self._idle_until = (
-                    "active",
-                    max(self._idle_until, machine.monotonic() + self._linger_seconds),
-                )
-                self._sessions.resume_reading()
+        """Take the next state of the demand if the work for it is done. Raise the error of that work."""
+        if self._transition is None or not self._transition.done():
+            return
+        self._transition.result()
+        self._transition = None
+
+        if self._demand == "ending":
+            self._demand = "none"
+            self._sessions.stop_reading()
+        else:
+            # The wait for a quorum must not use up the time in which the client that has caused it can log in.
+            assert self._demand == "starting"
+            self._demand = "active"
+            self._idle_until = max(self._idle_until, machine.monotonic() + self._linger_seconds)
+            self._sessions.resume_reading()
 
     async def _start_demand(self) -> None:
+        """Wait for the peers that the holds are starting, and rejoin them before any session is read."""
         node = self._node
         if self._has_peers and isinstance(node.journal, Member | GatewayClient):
             await wait_for_quorum(node.journal)
@@ -436,11 +463,14 @@ class _ClusterProcess:
             await node.services.region.join()
 
     async def _end_demand(self) -> None:
+        """Make the last commits, and let the members catch up, while the peers are still held."""
         node = self._node
         if node.sql is not None:
             if node.member is None:  # it can measure the databases only while the storage nodes run
                 await node.sql.usage_saver.save()
             await node.sql.commit_local_state()
+
+        # If a member may lack commits, the note has `repair` wake the cluster when that member is back.
         if self._has_peers:
             is_replicated = await wait_for_members(node.journal)
             write_lag(Path(node.config.node.data_directory).parent, has_lagging_peers=not is_replicated)
@@ -448,13 +478,19 @@ class _ClusterProcess:
             await asyncio.sleep(2 * node.config.consensus.heartbeat_ms / 1000)
 
     async def _pause(self) -> None:
+        """Block the node until it has input or work, for at most `PAUSED_SECONDS_MAX`."""
         node = self._node
+        assert self._demand == "none"
+
+        # To the service a paused node is asleep, so it leaves the notes and the report of one that stops.
         self._note_jobs()
         if self._noted_position != node.journal.position:
             self._noted_position = node.journal.position
             _note_history(node)
         if self.quotas is not None:
             self.quotas.report()
+
+        # The pause must count neither as a stall of the event loop nor as the silence of a leader.
         node.loop_waiting.stop()
         await self._sessions.block(self._channel, min(self._due_seconds() - self._linger_seconds, PAUSED_SECONDS_MAX))
         if node.member is not None:
@@ -483,18 +519,22 @@ class _ClusterProcess:
         return self._own_bytes + sum(machine.private_bytes(worker.process.pid) for worker in workers)
 
     def _sleep_at(self) -> float | None:
+        """Note the node's activity, take up demand if there is any, and return `Status.sleep_at`."""
         admitted_count, now = self._node.login_count, machine.monotonic()
         has_readers = self._node.http is not None and self._node.http.has_sessions
         has_logins, self._admitted_count = admitted_count != self._admitted_count, admitted_count
+
         # Further requests on an HTTP connection free no slot, so they must not prolong the wait for one.
         first_count = admitted_count - (self._node.http.repeated_login_count if self._node.http is not None else 0)
         if first_count != self._first_login_count:
             self._first_login_count, self._login_at = first_count, now
+
         if self._sessions.were_active() or has_logins or has_readers:
             self._take_demand()
             self._active_at, self._idle_until = now, now + self._idle_seconds
         if self._leader_name != self._node.journal.leader_name:
             self._leader_name, self._takeover_began = self._node.journal.leader_name, now
+
         # A short gap between two statements must not let another cluster evict this one.
         is_in_use = self._node.has_sessions and now <= self._active_at + self._linger_seconds
         is_in_use |= self._demand == "active" and now < self._takeover_began + TAKEOVER_SECONDS and self._has_jobs
@@ -522,6 +562,7 @@ class _ClusterProcess:
         self._channel.offer(LoggedIn(client.address, client.port))  # if it is lost, the client's address keeps paying
 
     async def _receive(self) -> None:
+        """Carry out the service's messages until the end of file. The first ones arrive while the node starts."""
         while True:
             message, client = await self._channel.receive()
             match message:

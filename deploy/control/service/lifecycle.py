@@ -70,12 +70,16 @@ class Lifecycle:
         self.streams.follow(old, new)
         if new.refuses_clients and old is not None and not old.refuses_clients:
             self._supervisor.end_sessions(new)
+
+        # A deletion waits for the last backup. It begins with the change that clears this flag.
         if new.awaits_backup:
             return
         if old is None or old.status != new.status or old.awaits_backup:
             step = {"CREATING": self._clone, "DELETING": self._delete}.get(new.status)
         else:
             step = self._set_retention if new.status == "ACTIVE" and old.recovery_days != new.recovery_days else None
+
+        # A new step replaces the previous one, so a deletion cancels a clone.
         if step is not None:
             previous = self._tasks.get(new.identifier)
             self._tasks[new.identifier] = asyncio.create_task(self._run(step, new.identifier, previous))
@@ -105,6 +109,7 @@ class Lifecycle:
                     logger.error("cluster %s: %s; retrying in %g s", identifier, error, RETRY_SECONDS, exc_info=is_bug)
                 await asyncio.sleep(RETRY_SECONDS)
         finally:
+            # A task that has been replaced leaves the entries to its successor.
             if self._tasks.get(identifier) is asyncio.current_task():
                 del self._tasks[identifier]
                 self._began_at.pop(identifier, None)
@@ -125,15 +130,18 @@ class Lifecycle:
                 await asyncio.to_thread(send_admin_request, self._store.directory(identifier) / DATA_NAME, order)
 
     async def _clone(self, identifier: str) -> None:
+        """Create a cluster's data from its source or backup, and record the result. Raise to be tried again."""
         cluster, directory = self._store.get(identifier), self._store.directory(identifier)
         assert cluster is not None
         source = cluster.source if cluster.backup is None and cluster.ranges is None else None
         is_branch = source is not None and source.timestamp_us is None
         if cluster.failure is not None:  # a KMS key may stay away for months
             await asyncio.sleep(RESTORE_PAUSE_SECONDS)
+
         # An account that shares the host makes one clone of each kind at a time, so that others need not wait for all.
         queue = cluster.account if self._store.accounts.is_limited(cluster.account) else identifier
         async with self._store.lock(f"clone/{queue}/{is_branch}"), self._branching if is_branch else self._cloning:
+            # An earlier attempt may have left some files.
             await _remove(directory / SCRATCH_NAME, directory / DATA_NAME)
             try:
                 refusal = await self._room_refusal(cluster, source)
@@ -145,9 +153,13 @@ class Lifecycle:
                     raise  # the source exists but is not running now, so try again later
                 result = CloneResult(Failure("INTERNAL_ERROR", str(error)))
             await _remove(directory / SCRATCH_NAME)
+
         if (failure := result.failure) is not None:
             logger.error("cluster %s could not be copied from its source: %s", identifier, failure.message)
             await _remove(directory / DATA_NAME)
+
+        # The record may have changed in the meantime. A cluster that returns from a backup is never given up, because
+        # that may be its only copy.
         async with self._store.lock(identifier):
             cluster = self._store.get(identifier)
             if cluster is not None and cluster.status == "CREATING":
@@ -185,9 +197,12 @@ class Lifecycle:
         return point.address if point is not None else own and f"{own}/{origin.backup_folder}"
 
     async def _run_clone_process(self, cluster: Cluster, source: Source | None, refusal: str) -> CloneResult:
+        """Run `clone_process`, and return its result. Raise ControlError if it should run again later."""
         config, address = self._store.node_config(cluster), self._address(cluster, source)
         if source is None and not address:
             return CloneResult()
+
+        # A past time may be older than the source's own base snapshot, and then comes from its archive.
         origin = self._store.get(source.identifier) if source and source.timestamp_us is not None else None
         archive = self._settings.archive_of(origin.backup_folder) if origin else ""
         own, ranges = cluster.membership, cluster.ranges
@@ -196,6 +211,7 @@ class Lifecycle:
         if cluster.is_returning and self._restore_key_file.exists():
             # That key opens the backups of all accounts, so the broker encrypts the objects again for this process.
             secret_key, recipient = (self._restore_key_file.read_text(), "") if isolation is None else new_key()
+
         order = CloneOrder(
             str(self._store.directory(source.identifier) / DATA_NAME) if source else "",
             source.timestamp_us if source else None,
@@ -213,6 +229,7 @@ class Lifecycle:
         )
         if isolation is not None:
             os.chown(order.scratch_directory, isolation.user_id(cluster.owner), -1)
+
         # After a crash, the source's event log lacks acknowledged commits until the source has run again.
         async with (
             self._supervisor.awake(source.identifier) if source else contextlib.nullcontext(),
@@ -221,14 +238,16 @@ class Lifecycle:
             line = msgspec.json.encode(order).decode() + "\n"
             program = machine.Program("deploy.control.service.clone_process", (), environment, line)
             status, output = await machine.processes().run(program)
+
         if status == os.EX_TEMPFAIL:
             raise ControlError(output.decode(errors="replace").strip())
         if status:
             return CloneResult(
                 Failure("INTERNAL_ERROR", f"the process that made the clone exited with status {status}")
             )
-        result = msgspec.json.decode(output, type=CloneResult)
+
         # The process may be a tenant's, which must not choose what other processes may read.
+        result = msgspec.json.decode(output, type=CloneResult)
         return replace(result, ranges=result.ranges and replace(result.ranges, address=address))
 
 

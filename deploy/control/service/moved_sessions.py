@@ -204,6 +204,8 @@ class MovedSessions:
             if not self.may_forward:
                 seconds_left -= _RETRY_SECONDS
                 for client, task in self._forwarded.items():
+                    # A session in the middle of a statement gets `drain_seconds`. An error would corrupt its output, so
+                    # it is then closed without one.
                     is_between = client.is_idle or client.upstream is None
                     if is_between or seconds_left < 0:
                         client.close(_SHUTDOWN if is_between else b"")
@@ -218,12 +220,16 @@ class MovedSessions:
     # ── leaving ────────────────────────────────────────────────────────────────────────────────────────────────────
 
     async def _shed(self, order: Shed) -> None:
+        """Move some sessions, starting with those that are active, because only they take load along."""
         batches = {each: each.batches for each in self._listener.connections}
         await asyncio.sleep(ACTIVE_SECONDS)
         for each in sorted(batches, key=lambda each: each.batches == batches[each])[: order.count]:
             each.drain(partial(self._leave, order.target))
 
     def _leave(self, target: int, connection: PostgresConnection) -> None:
+        """Detach a session that is between transactions, if it can move. Otherwise end it if the node is stopping."""
+        # A session from elsewhere can always return to its origin. One that has logged in here needs this process to
+        # stay, and a plain connection to the PostgreSQL port.
         link, transport = connection.channel, connection.transport
         is_on_pg_port = connection.startup.server_address is not None and not isinstance(transport, Tunnel)
         can_move = isinstance(link, _Link) or (is_on_pg_port and self.may_forward)
@@ -233,6 +239,8 @@ class MovedSessions:
             if self._listener.draining:
                 connection.terminate(messages.admin_shutdown())
             return
+
+        # Callbacks cannot be sent, and the next node provides its own.
         startup = {name: value for name, value in vars(connection.startup).items() if not callable(value)}
         if isinstance(link, _Link):
             departure = _Departure(Move(link.cancel_key, target), startup, encoded, link.received_bytes - len(unread))
@@ -244,6 +252,7 @@ class MovedSessions:
             task.add_done_callback(lambda _: self._forwarded.pop(client))
 
     async def _forward(self, client: _Detached, departure: _Departure) -> None:
+        """Forward a client to one node after another, until its session ends or no node takes it."""
         unread = b""
         # When the session ends, its node has already told the client why.
         with contextlib.closing(client), contextlib.suppress(*_LOST):
@@ -253,6 +262,7 @@ class MovedSessions:
             client.close(_SHUTDOWN)
 
     async def _find_node(self, departure: _Departure) -> _Streams | None:
+        """Return the connection to a node that has opened the session, or None after `MOVE_SECONDS_MAX`."""
         problem = "no answer"
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(MOVE_SECONDS_MAX), self._searching:
@@ -260,18 +270,23 @@ class MovedSessions:
                     try:
                         return await self._offer(departure)
                     except _LOST as error:
+                        # The preferred node may be the one that fails, so further attempts take any.
                         problem, departure.move = repr(error), Move(departure.move.cancel_key)
                     await asyncio.sleep(_RETRY_SECONDS)
         logger.warning("ending a session that no node has taken within %g s: %s", MOVE_SECONDS_MAX, problem)
         return None
 
     async def _offer(self, departure: _Departure) -> _Streams:
+        """Ask the service for a node, and send it the session. Raise one of `_LOST` unless it takes that."""
         answer = self._sockets[departure.move] = asyncio.get_running_loop().create_future()
         try:
             self._channel.send(departure.move)
             connected = await asyncio.wait_for(answer, STEP_SECONDS_MAX)
         finally:
             del self._sockets[departure.move]
+
+        # The node's first frame says that it is running, and its second that the session is open. No input is sent
+        # before that, so a failure up to here can be retried.
         reader, writer = await asyncio.open_unix_connection(sock=connected)
         try:
             await read_frame(reader)
@@ -297,9 +312,13 @@ class MovedSessions:
                 async with asyncio.timeout(STEP_SECONDS_MAX):
                     await origin.send(_frame(b""))
                     departure = msgspec.msgpack.decode(await read_frame(origin.reader), type=_Departure)
+
+                    # The session must see its own earlier commits, which this node may not have applied yet.
                     reads = services.backend.reads
                     if listener.draining or (reads.waits and await result_of(reads.barrier) is not None):
                         return
+
+                # The session does not log in again, so a revocation during its move is checked here.
                 factory = await session_factory(services, msgspec.msgpack.decode(departure.session, type=SavedSession))
                 iam = msgspec.convert(departure.startup.pop("iam", None), IamSession | None)
                 if iam is not None and listener.admission.session_checker()(iam):
@@ -308,11 +327,14 @@ class MovedSessions:
                 logger.info("a session did not arrive: %r", error)
                 return
             except SqlError as error:
+                # Another node would refuse too, so the session is accepted only to end it with the reason.
                 await origin.send(_frame(b"") + _frame(messages.error_response(error, severity="FATAL")))
                 return
             if listener.draining or transport.is_closing():
                 return
             closing.pop_all()
+
+        # The client has had its replies to a login, and keeps its cancel key. So the link opens only after the flush.
         link = _Link(departure.move.cancel_key)
         connection = listener.open(transport, link, Startup(**departure.startup, iam=iam), factory)
         connection.flush()
@@ -347,6 +369,9 @@ async def _copy(
     finally:
         client.upstream = None
         forwarding.cancel()
+
+    # An empty frame means that the node returns the session. It echoes the input that it has not processed, and no more
+    # is sent, so the counts tell how much that is.
     async with asyncio.timeout(STEP_SECONDS_MAX):
         departure = msgspec.msgpack.decode(await read_frame(reader), type=_Departure)
         return departure, await reader.readexactly(sent_bytes - departure.processed_bytes)

@@ -261,6 +261,7 @@ class Supervisor:
 
     def loads(self) -> dict[str, NodeLoad]:
         """Return the latest reports of the SQL nodes that are running, by identifier."""
+        # Each heartbeat sets `kill_at`, so that also tells when the last one has arrived.
         late_at = machine.monotonic() + SILENT_SECONDS_MAX - LATE_SECONDS
         return {
             identifier: process.load if process.kill_at > late_at else replace(process.load, is_ready=False)
@@ -330,24 +331,32 @@ class Supervisor:
         """
         if (refusal := self.refusal(identifier)) is not None:
             raise refusal
+
+        # `_schedule` keeps the entry for as long as it has a caller.
         cluster = self._clusters.setdefault(identifier, _Cluster(identifier))
         cluster.caller_count += 1
         try:
             await self._wait_until_ready(cluster, machine.monotonic() + self._settings.wake_seconds_max)
             yield
         finally:
+            assert self._clusters[identifier] is cluster
             cluster.caller_count -= 1
             self._changed()
 
     async def hand_over(self, identifier: str, client: machine.Socket, message: Client) -> None:
         """Pass a client to a cluster. The caller closes its own copy of the socket. Raise SqlError like `awake`."""
+        # A cluster that is being deleted still runs for its last backup, but must take no more commits.
         if (record := self._store.get(identifier)) is not None and record.awaits_backup:
             raise not_active(self._settings, replace(record, status="DELETING"))
         deadline = machine.monotonic() + self._settings.wake_seconds_max
         if self._is_suspended(identifier):
             raise _suspended()
+
+        # A session that moves has already been admitted.
         if (record := self._store.get(identifier)) is not None and message.move is None:
             self._hooks.admit(record)
+
+        # The process may end, or the cluster be suspended, while the client waits for room in the channel.
         async with self.awake(identifier):
             cluster = self._clusters[identifier]
             async with cluster.handing_over:
@@ -374,15 +383,17 @@ class Supervisor:
     def send(self, identifier: str, message: StreamOrders | Grant | Shed | Limits | Upload) -> None:
         """Send a message to a node's process, if it has one. A full channel drops those that are repeated anyway."""
         if identifier in self._clusters and (process := self._clusters[identifier].process) is not None:
-            (process.channel.offer if isinstance(message, Grant | Shed | Limits | Upload) else process.channel.send)(
-                message
-            )
+            if isinstance(message, StreamOrders):
+                process.channel.send(message)
+            else:
+                process.channel.offer(message)
 
     def reload(self) -> None:
         """Make the running clusters load the server certificate again."""
         for identifier, cluster in self._clusters.items():
             if cluster.process is not None and (record := self._store.get(identifier)) is not None:
                 try:
+                    # A confined node has a certificate of its own, which this call renews.
                     if (isolation := self._store.isolation) is not None:
                         isolation.node_config(
                             self._store.node_config(record),
@@ -395,11 +406,15 @@ class Supervisor:
 
     async def remove(self, identifier: str, *, moves_sessions: bool = False) -> None:
         """Stop the node until another record of it is saved. Return when its files are no longer in use."""
+        # From now on `refusal` keeps the node from starting again.
         if (record := self._store.get(identifier)) is not None:
             self._removed[identifier] = record
         self._held -= {identifier}
         if identifier in self._clusters:
             await self._stop(self._clusters[identifier], moves_sessions=moves_sessions)
+
+        # A successor with the same identifier starts afresh. The time of the stop is merged into that of all other
+        # nodes, which keeps the table bounded and can only make the time later.
         self.activity.forget(identifier)
         self._conditions.pop(identifier, None)
         if self._stopped_at.get(identifier, math.inf) < math.inf:
@@ -438,6 +453,7 @@ class Supervisor:
         return None if record.takes_clients or record.awaits_backup else not_active(self._settings, record)
 
     async def _wait_until_ready(self, cluster: _Cluster, deadline: float) -> _Process:
+        """Return the cluster's process once it takes clients. Raise SqlError like `awake`."""
         while cluster.process is None or not cluster.process.takes_clients:
             waiter: asyncio.Future[SqlError | None] = self._loop.create_future()
             cluster.waiters.add(waiter)
@@ -445,6 +461,7 @@ class Supervisor:
             try:
                 error = await asyncio.wait_for(waiter, deadline - machine.monotonic())
             except TimeoutError:
+                # A cluster that has not even got a process has been waiting for room.
                 error = _cannot_connect("the cluster is starting up", "Try again later.")
                 if cluster.process is None:
                     hint = "Try again later, or raise awake_max, awake_bytes_max or wakes_per_second_max."
@@ -458,9 +475,11 @@ class Supervisor:
     # ── scheduling ─────────────────────────────────────────────────────────────────────────────────────────────────
 
     def _changed(self) -> None:
-        if self._timer is None or isinstance(self._timer, asyncio.TimerHandle):
-            if self._timer is not None:
-                self._timer.cancel()
+        """Have `_schedule` run in the next iteration of the event loop, once for any number of changes."""
+        if isinstance(self._timer, asyncio.TimerHandle):
+            self._timer.cancel()
+            self._timer = None
+        if self._timer is None:
             self._timer = self._loop.call_soon(self._schedule)
 
     def _schedule(self) -> None:
@@ -469,16 +488,14 @@ class Supervisor:
         times = [math.inf]
         wanted: list[_Cluster] = []
         self._removed = {name: record for name, record in self._removed.items() if self._store.get(name) is record}
+
+        # Each cluster has a process, needs none, needs one now, or needs one later.
         for cluster in list(self._clusters.values()):
             is_held = cluster.identifier in self._held
             is_needed = is_held or bool(cluster.waiters)
             if (process := cluster.process) is not None:
                 process.is_held = is_held
-                if process.kill_if_hung(now):
-                    facts = {"cluster": cluster.identifier}
-                    logger.error("cluster %s: killing a process that hangs", cluster.identifier, extra={"facts": facts})
-                    if not process.pid:
-                        machine.processes().kill_all_nodes()  # it is the fork server that hangs
+                self._kill_if_hung(cluster, process, now)
                 times.append(process.kill_at)
                 process.wake(has_caller=cluster.caller_count > 0)
             elif (refusal := self.refusal(cluster.identifier)) or not (is_needed or cluster.due_at < math.inf):
@@ -492,21 +509,36 @@ class Supervisor:
                 if cluster.failures > FAILURES_HIDDEN:
                     cause = "Its KMS key is inaccessible. " if self.condition(cluster.identifier).is_locked else ""
                     cluster.answer(_cannot_connect("the cluster has failed", f"{cause}The service's log says more."))
+
+        # One process starts at a time, at the rate of `wakes_per_second_max`.
         if wanted and now >= self._next_start_at and (first := self._next_to_start(wanted)) is not None:
             wanted.remove(first)
             self._start(first)
         if wanted and now < self._next_start_at:
             times.append(self._next_start_at)
+
+        # Idle nodes make room for the clusters that still wait. Held nodes do not count against `awake_max`.
         times.append(self._evict_paused(now) if wanted else math.inf)
         times.append(self._retire(sum(each.identifier not in self._held for each in wanted), now))
         times += [each.kill_at for each in self._forwarders if not each.kill_if_hung(now)]
+
+        # A step above may already have asked for the next round.
         if self._timer is None and min(times) < math.inf:
             self._timer = self._loop.call_later(min(times) - now, self._schedule)
+
+        # The event only wakes the peers' connections that are waiting now.
         self._scheduled.set()
         self._scheduled.clear()
         if (demanded := frozenset(name for name, each in self._clusters.items() if each.has_demand)) != self.demanded:
             self.demanded = demanded
             self._hooks.on_demand()
+
+    def _kill_if_hung(self, cluster: _Cluster, process: _Process, now: float) -> None:
+        if process.kill_if_hung(now):
+            facts = {"cluster": cluster.identifier}
+            logger.error("cluster %s: killing a process that hangs", cluster.identifier, extra={"facts": facts})
+            if not process.pid:
+                machine.processes().kill_all_nodes()  # it is the fork server that hangs
 
     def _next_to_start(self, wanted: list[_Cluster]) -> _Cluster | None:
         """Choose a cluster for which there is room. Holds go first, then clients, then background work."""
@@ -514,11 +546,16 @@ class Supervisor:
         used_bytes = sum(each.private_bytes for each in processes)
         if len(processes) >= NODE_MAX or used_bytes >= HELD_MEMORY_FACTOR * self._bytes_max:
             return None
+
+        # Among equals, the account with the fewest clusters awake goes first.
         counts = Counter(each.owner for each in processes if each.demand != "none")
         owners = {each: record.owner for each in wanted if (record := self._store.get(each.identifier))}
         first = min(
             wanted, key=lambda each: (each.identifier not in self._held, not each.waiters, counts[owners[each]])
         )
+
+        # A held node never waits for the ordinary limits, because two full hosts would each wait for the other's. Nor
+        # does an account wait for processes that exceed the share of another.
         if first.identifier in self._held or not self._shortage(1, processes):
             return first
         return None if self._shortage(1, self._within_shares(owners[first])) else first
@@ -537,8 +574,12 @@ class Supervisor:
 
     def _retire(self, new_count: int, now: float) -> float:
         """Send `Sleep` where idle time is over or `new_count` processes need room. Return when to do so again."""
+        # Nodes without demand come first, and then the others by the end of their idle time. So the first node that may
+        # stay ends the search.
         for process in sorted(self._idle(), key=lambda each: (each.demand == "active", each.sleep_at)):
             assert process.sleep_at is not None
+
+            # A node is left alone while its demand is starting or ending, while it is held, and once it has paused.
             if process.demand != "active" and (process.demand != "none" or process.is_held or process.is_paused):
                 continue
             if process.demand == "active" and now < process.sleep_at and not self._shortage(new_count, self._staying()):
@@ -552,6 +593,7 @@ class Supervisor:
 
         This ends their sessions. Return when to check again.
         """
+        # Idle nodes that can exit free their memory without ending a session, so they count as gone.
         leaving = {each for each in self._idle() if not (each.is_paused or each.is_held)}
         staying = [each for each in self._staying() if each not in leaving]
         for process in sorted((each for each in staying if each.is_paused), key=lambda each: each.sleep_at or 0.0):
@@ -588,114 +630,147 @@ class Supervisor:
         return [self._settings.endpoint(each.identifier, each.region) for each in record.peer_clusters]
 
     def _start(self, cluster: _Cluster) -> None:
+        """Start a process for a cluster that may run and has none. A failure counts like a crash."""
         record = self._store.get(cluster.identifier)
         assert record is not None
+        assert cluster.process is None
         self._next_start_at = machine.monotonic() + 1 / self._settings.wakes_per_second_max
-        number = self._last_number % NODE_MAX + 1
-        while number in self._processes:
-            number = number % NODE_MAX + 1
-        self._last_number = number
-        config, has_demand = (
-            self._store.node_config(record),
-            cluster.caller_count > 0 or cluster.due_at <= machine.monotonic(),
-        )
-        stopped_at = self._stopped_at.get(cluster.identifier, self._others_stopped_at)
-        start = Start(
-            config, number, self._settings.idle_seconds, has_demand, cluster.due_at, stopped_at, record.stream_orders
-        )
-        peers = [
-            peer_endpoint(self._settings, record.account, each.identifier, each.region) for each in record.peer_clusters
-        ]
-        start = replace(
-            start, applied_by=self._hooks.applied_by(record), peers=tuple(peers), limits=self._hooks.limits(record)
-        )
-        start = replace(start, size_bytes=self.accounts.size(record.journal_key).size_bytes)
-        node = config.node
+        start = self._start_message(cluster, record)
+
+        # A cancel key begins with a number of the node that has issued it. A gateway leases that from its journal.
+        node = start.config.node
         key_numbers: Container[int] = LEASED_NODES
         if node.is_member:
-            key_numbers = (node.node_id if node.members else number,)
+            key_numbers = (node.node_id if node.members else start.number,)
+
         try:
             if (isolation := self._store.isolation) is not None:
-                config = isolation.node_config(
-                    config, self._peer_endpoints(record), is_system=record.identifier == SYSTEM
-                )
+                is_system = record.identifier == SYSTEM
+                config = isolation.node_config(start.config, self._peer_endpoints(record), is_system=is_system)
                 confinement = isolation.confine(self._store.directory(record.identifier), record.owner)
                 start = replace(start, config=config, confinement=confinement)
-            process = _Process(
-                machine.processes().start_node(start),
-                number,
-                demand="active" if has_demand else "none",
-                key_numbers=key_numbers,
-            )
+            channel = machine.processes().start_node(start)
         except OSError as error:
             self._failed(cluster, f"could not start its process: {error}")
         else:
-            cluster.process = self._processes[number] = process
+            demand: Demand = "active" if start.has_demand else "none"
+            process = _Process(channel, start.number, demand=demand, key_numbers=key_numbers)
             process.confinement, process.owner = start.confinement, record.owner
+            cluster.process = self._processes[start.number] = process
             cluster.due_at = math.inf  # the process keeps track of it
             process.following = self._loop.create_task(self._follow(cluster, process, record))
         self._changed()
 
+    def _start_message(self, cluster: _Cluster, record: Cluster) -> Start:
+        """Take a free process number, and return the first message to a node that is not confined."""
+        # The numbers rotate, so that a late CancelRequest is unlikely to reach a successor.
+        assert len(self._processes) < NODE_MAX
+        number = self._last_number % NODE_MAX + 1
+        while number in self._processes:
+            number = number % NODE_MAX + 1
+        self._last_number = number
+
+        peers = [peer_endpoint(self._settings, record.account, it.identifier, it.region) for it in record.peer_clusters]
+        return Start(
+            self._store.node_config(record),
+            number,
+            self._settings.idle_seconds,
+            has_demand=cluster.caller_count > 0 or cluster.due_at <= machine.monotonic(),
+            due_at=cluster.due_at,
+            stopped_at=self._stopped_at.get(cluster.identifier, self._others_stopped_at),
+            streams=record.stream_orders,
+            applied_by=self._hooks.applied_by(record),
+            peers=tuple(peers),
+            limits=self._hooks.limits(record),
+            size_bytes=self.accounts.size(record.journal_key).size_bytes,
+        )
+
     async def _follow(self, cluster: _Cluster, process: _Process, record: Cluster) -> None:
-        """Apply the messages of a process until it exits or becomes a forwarder."""
+        """Apply the messages of a process until it exits or becomes a forwarder.
+
+        A tenant may have taken over the process, so nothing here may rely on the order or the content of its messages.
+        """
+        identifier = cluster.identifier
         async for message in (messages := process.messages()):
-            if isinstance(message, Move):
-                self._start_move(record, process, message)
-            if isinstance(message, Stopped) and message.is_forwarding:
-                self._keep_forwarder(self._store.get(record.identifier) or record, process, messages)
-                break
-            if isinstance(message, StreamReport | GrantWanted):
-                self._hooks.on_stream_message(cluster.identifier, message)
-            if isinstance(message, Metered):
-                self._hooks.on_metered(record, message)
-                continue
-            if isinstance(message, Activity):
-                await self.activity.record(cluster.identifier, record.account, message)
-                continue
-            if isinstance(message, LoggedIn):
-                process.has_had_logins = True
-                self._hooks.on_login(cluster.identifier, message.address, message.port)
-                continue
-            if isinstance(message, Locked):
-                self._set_condition(cluster.identifier, self.condition(cluster.identifier).without_key())
-            if isinstance(message, Status) and process.phase != "stopping":
-                self._set_condition(cluster.identifier, self.condition(cluster.identifier).with_key())
-                process.sleep_at, process.demand = message.sleep_at, message.demand
-                process.has_had_logins &= message.demand != "none"
-                process.is_paused, process.load = message.is_paused, message.load
-                process.private_bytes = max(message.private_bytes, STARTING_BYTES)
-                if process.confinement is not None:  # a forged figure must not keep all other clusters asleep
-                    process.private_bytes = min(process.private_bytes, self._settings.cluster_memory_limit_bytes)
-                process.ready_at = min(process.ready_at, machine.monotonic())
-                process.kill_at = machine.monotonic() + SILENT_SECONDS_MAX
-                if process.phase == "starting" or message.is_refusal:
-                    process.phase = "serving"
-                if process.takes_clients:
-                    cluster.answer(None)
+            match message:
+                # These three are frequent and change nothing that `_schedule` looks at.
+                case Metered():
+                    self._hooks.on_metered(record, message)
+                    continue
+                case Activity():
+                    await self.activity.record(identifier, record.account, message)
+                    continue
+                case LoggedIn():
+                    process.has_had_logins = True
+                    self._hooks.on_login(identifier, message.address, message.port)
+                    continue
+                case Stopped(is_forwarding=True):
+                    self._keep_forwarder(self._store.get(identifier) or record, process, messages)
+                    break
+                case Move():
+                    self._start_move(record, process, message)
+                case StreamReport() | GrantWanted():
+                    self._hooks.on_stream_message(identifier, message)
+                case Locked():
+                    self._set_condition(identifier, self.condition(identifier).without_key())
+                case Status() if process.phase != "stopping":  # a heartbeat must not put off the deadline of a stop
+                    self._note_status(cluster, process, message)
+
             if process.is_healthy:
-                self._set_condition(cluster.identifier, self.condition(cluster.identifier).after_good_run())
+                self._set_condition(identifier, self.condition(identifier).after_good_run())
             self._changed()
         else:
             del self._processes[process.number]
+        self._note_end(cluster, process)
+
+    def _note_status(self, cluster: _Cluster, process: _Process, status: Status) -> None:
+        self._set_condition(cluster.identifier, self.condition(cluster.identifier).with_key())
+        process.sleep_at, process.demand = status.sleep_at, status.demand
+        process.has_had_logins &= status.demand != "none"
+        process.is_paused, process.load = status.is_paused, status.load
+        process.private_bytes = max(status.private_bytes, STARTING_BYTES)
+        if process.confinement is not None:  # a forged figure must not keep all other clusters asleep
+            process.private_bytes = min(process.private_bytes, self._settings.cluster_memory_limit_bytes)
+
+        process.ready_at = min(process.ready_at, machine.monotonic())
+        process.kill_at = machine.monotonic() + SILENT_SECONDS_MAX
+
+        # A retiring process serves again only when it has refused. Any other status may have crossed the `Sleep`.
+        if process.phase == "starting" or status.is_refusal:
+            process.phase = "serving"
+        if process.takes_clients:
+            cluster.answer(None)
+
+    def _note_end(self, cluster: _Cluster, process: _Process) -> None:
+        """Decide when a cluster runs again, now that its process no longer uses its files."""
+        identifier = cluster.identifier
+        assert cluster.process is process
         cluster.process = None
-        if process.ready_at < math.inf or self._stopped_at.get(cluster.identifier) != math.inf:  # it has had the lock
-            self._stopped_at[cluster.identifier] = machine.uptime_seconds()
+
+        # The process of an earlier service is known to be gone only once a successor has had the directory's lock.
+        if process.ready_at < math.inf or self._stopped_at.get(identifier) != math.inf:
+            self._stopped_at[identifier] = machine.uptime_seconds()
+
         if process.is_healthy:
             cluster.failures = 0
-        if process.due_at is None:
+        if process.due_at is not None:
+            logger.info("cluster %s: asleep", identifier, extra={"facts": {"cluster": identifier}})
+            cluster.due_at = process.due_at
+        else:
             self._failed(cluster, "its process ended unexpectedly", has_had_clients=process.has_had_clients)
-            if is_unfit(self._store.directory(cluster.identifier)):
-                self._set_condition(cluster.identifier, NodeCondition.UNFIT)
+            if is_unfit(self._store.directory(identifier)):
+                self._set_condition(identifier, NodeCondition.UNFIT)
+            # It may have left work undone, so it runs again. One that only served a hold is restarted by that hold.
             if process.demand != "none" or not process.is_held:
                 cluster.due_at = cluster.not_before
-        else:
-            logger.info("cluster %s: asleep", cluster.identifier, extra={"facts": {"cluster": cluster.identifier}})
-            cluster.due_at = process.due_at
+
         # A cluster that is wanted again queues behind the others, which may have evicted it.
-        self._clusters[cluster.identifier] = self._clusters.pop(cluster.identifier)
+        self._clusters[identifier] = self._clusters.pop(identifier)
         self._changed()
 
     def _keep_forwarder(self, record: Cluster, process: _Process, messages: AsyncIterator[Message]) -> None:
+        """Keep the process of a stopped node for its clients. It may still ask for their sessions to be moved."""
+
         async def follow() -> None:
             async for message in messages:
                 if isinstance(message, Move):
@@ -706,6 +781,8 @@ class Supervisor:
         process.is_forwarding = process.is_paused = True
         process.phase, process.demand, process.sleep_at, process.kill_at = "serving", "none", None, math.inf
         process.following = self._loop.create_task(follow())
+
+        # Each restart can leave a forwarder, so the oldest one that is not stopping yet makes way.
         name = self._forwarders[process] = record.journal_key
         staying = [each for each, other in self._forwarders.items() if other == name and each.kill_at == math.inf]
         if len(staying) > FORWARDERS_MAX:
@@ -730,6 +807,7 @@ class Supervisor:
             task.add_done_callback(process.moves.discard)
 
     def _failed(self, cluster: _Cluster, reason: str, *, has_had_clients: bool = False) -> None:
+        """Count a failure, and delay the next start."""
         pause = min(PAUSE_SECONDS[0] * 2 ** min(cluster.failures, 20), PAUSE_SECONDS[1])
         cluster.failures += 1
         if cluster.failures > FAILURES_HIDDEN:
@@ -740,14 +818,18 @@ class Supervisor:
         logger.error("cluster %s: %s; pausing for %g s", cluster.identifier, reason, pause, extra={"facts": facts})
 
     async def _stop(self, cluster: _Cluster, *, moves_sessions: bool = False) -> None:
+        """Tell a cluster's waiting callers if it may no longer run, and wait until its process has stopped."""
         cluster.answer(self.refusal(cluster.identifier))
         self._changed()
         if (process := cluster.process) is not None:
+            # A process that has never been ready has no sessions to move.
             if not moves_sessions or process.ready_at == math.inf:
                 process.stop(SILENT_SECONDS_MAX)
             elif process.phase != "stopping":
                 process.phase, process.kill_at = "stopping", machine.monotonic() + SILENT_SECONDS_MAX
                 process.channel.send(Leave())
+
+            # A caller that gives up must not cancel the task that follows the process.
             await asyncio.shield(process.following)
 
 
