@@ -17,6 +17,7 @@ from deploy.control.fleet.host_keys import LINK, peer_certificate
 from deploy.control.fleet.state import Placement, State
 from deploy.control.fleet.tasks import EXPECTED, Tasks
 from deploy.control.fleet.trust import REMOVED, Admissions
+from deploy.control.service.node_condition import NodeCondition
 from deploy.control.service.settings import ServiceSettings
 from journal.channel import Channel, Endpoint, Kind, Reply
 from journal.configuration import Peer
@@ -49,13 +50,12 @@ class Presence(msgspec.Struct, frozen=True):
         shared_settings: The settings that must be the same on all hosts.
         version, applied_version: That of its copy of the state, and that which its records and access keys reflect.
         demanded: The placements whose nodes must all run, because one on this host has demand.
-        failing: The placements whose member on this host keeps crashing, is damaged, or cannot be stored.
-        unfit: (placement, number) of the failing members whose files the other members reject for good.
-        damaged: Those of `failing` whose files are known to be wrong, so that waiting does not help.
-        crashing: Those of `failing` that start well, and crash only while they serve clients.
+        failing, damaged, crashing, locked: The placements whose nodes on this host are in these conditions. The sets
+            overlap, because release 0.2.0 expects that. `LocalNodes.announce_conditions` writes them, and
+            `condition` reads them.
+        unfit: Likewise, as (placement, number of the member).
         saved_version: That of the state in its backup target, or None unless it writes that, and with success.
         digest: That of its copy of the state at `version`, or 0 if unknown.
-        locked: The placements whose node on this host lacks its KMS key. Neither a repair nor waiting helps them.
         is_outdated: It cannot store the state or the access keys, so its nodes would miss revocations.
         hears: The hosts that it is connected to.
         free_bytes: Its free disk space, rounded down to four binary digits so that it rarely changes.
@@ -93,6 +93,26 @@ class Presence(msgspec.Struct, frozen=True):
     def has_space(self) -> bool:
         """Check whether the host's disk has room for new nodes."""
         return self.free_bytes >= min(FREE_BYTES_MIN, self.reserve_bytes)
+
+    def condition(self, key: str, number: int | None = None) -> NodeCondition:
+        """Return the condition of the host's member of a placement. It is also locked if another node of that is.
+
+        Args:
+            number: That of the member. Without it the result is never UNFIT, which must not pass to a successor.
+        """
+        if (key, number) in self.unfit:
+            return NodeCondition.UNFIT
+        if key not in self.failing:
+            return NodeCondition.LOCKED if key in self.locked else NodeCondition.WORKING
+        if key in self.locked:
+            return NodeCondition.LOCKED_AND_FAILING
+        if key in self.damaged:
+            return NodeCondition.DAMAGED
+        return NodeCondition.CRASHING if key in self.crashing else NodeCondition.FAILING
+
+    def placements_where(self, test: Callable[[NodeCondition], bool]) -> set[str]:
+        """Return the placements whose `condition` is not WORKING, and passes a test."""
+        return {key for key in self.failing | self.locked if test(self.condition(key))}
 
 
 _PRESENCE = Kind[Presence, None]("presence")
@@ -143,7 +163,7 @@ class Links:
 
     def can_run(self, name: str, placement: Placement) -> bool:
         """Check whether a host is up, and its member of a placement is not known to fail."""
-        return self.is_up(name) and placement.key not in self.present[name].failing
+        return self.is_up(name) and not self.present[name].condition(placement.key).is_failing
 
     def has_quorum(self, placement: Placement) -> bool:
         """Check whether this host reaches a majority of a journal's votes. A standby counts for its voter."""
@@ -153,6 +173,9 @@ class Links:
 
     def announce(self, **fields: Any) -> None:
         """Change this host's presence."""
+        assert "name" not in fields
+
+        # Only a change is sent, so callers may repeat their announcements at no cost.
         own = msgspec.structs.replace(self.present[self.name], **fields)
         if own != self.present[self.name]:
             self.present[self.name] = own
@@ -229,12 +252,14 @@ class Links:
         def answered(name: str, _: bool | None) -> None:
             del counts[name]
 
+        # Each host has at most one ping in flight. A connection that closes answers it too.
         for name in names:
             if name in counts:
                 counts[name] += 1
             elif (channel := self._channel_to(name)) is not None:
                 counts[name] = 0
                 channel.request(_PING, True, partial(answered, name))
+
         if (late := {name for name, count in counts.items() if count >= PROBES_MAX}) != self.late:
             self.late = late
             self._notify()
@@ -244,11 +269,12 @@ class Links:
         return next((channel for channel, each in reversed(self._names.items()) if each == name), None)
 
     async def _dial(self, address: Address) -> None:
+        """Keep a connection to an address until the task is canceled."""
         channel = None
         while True:
-            if (channel is None or channel.is_closed) and all(
-                each.address != address for each in self.present.values()
-            ):
+            # Both hosts dial, and one connection is enough, whichever has opened it.
+            is_open = channel is not None and not channel.is_closed
+            if not is_open and all(each.address != address for each in self.present.values()):
                 try:
                     channel = await self.endpoint.connect(peer_at(address))
                     self.close_refused()  # the host may have been removed since the handshake
@@ -257,6 +283,8 @@ class Links:
                     self.problem = f"{address[0]}:{address[1]} is not a known host of this fleet"
                 except OSError as error:
                     self.problem = f"{address[0]}:{address[1]}: {error or 'no answer'}"
+
+                    # A removed host gets no more rows, so it learns of its removal only from this refusal.
                     self.is_removed |= f"{self.name} {REMOVED}" in self.problem
             await asyncio.sleep(REDIAL_SECONDS)
 
@@ -264,6 +292,9 @@ class Links:
         own = self.present[self.name]
         if presence.name == own.name:
             return  # a seed is another address of this host
+
+        # The first presence on a connection says who is at its other end. This host answers even if it refuses the
+        # other, so that both can report which settings differ.
         if channel not in self._names:
             channel.send(_PRESENCE, own)
             if presence.shared_settings != own.shared_settings:
@@ -273,11 +304,15 @@ class Links:
                 return
             self._names[channel] = presence.name
             channel.on_closed.append(self._on_closed)
+
         self.present[presence.name] = presence
         self._hosts_changed()
 
     def _on_closed(self, channel: Channel) -> None:
         name = self._names.pop(channel)
+        assert name != self.name
+
+        # Two hosts that dial each other at the same time have two connections.
         if name not in self._names.values():
             logger.info("lost the connection to host %s", name)
             del self.present[name]
@@ -288,6 +323,7 @@ class Links:
         self._notify()
 
     def _notify(self) -> None:
+        # Each change has its own event, so that no waiter has to clear one that others still need.
         self._changed.set()
         self._changed = asyncio.Event()
         for callback in self.on_change:

@@ -13,14 +13,12 @@ import logging
 from collections.abc import Iterator
 
 from deploy.control import machine
-from deploy.control.fleet.links import Links
-from deploy.control.fleet.loads import Loads
+from deploy.control.fleet.context import HostContext
 from deploy.control.fleet.member_orders import MemberOrders
 from deploy.control.fleet.placement import with_voter
-from deploy.control.fleet.state import Changes, Node, Placement, State
-from deploy.control.fleet.tasks import RETRY_SECONDS, Tasks, log_failure
+from deploy.control.fleet.state import Changes, Node, Placement
+from deploy.control.fleet.tasks import RETRY_SECONDS, log_failure
 from deploy.control.service.clusters import cluster_of
-from deploy.control.service.supervisor import Supervisor
 
 logger = logging.getLogger(__name__)
 
@@ -36,19 +34,17 @@ STOP_SECONDS_MAX = 10.0
 class Takeover:
     """The part of one host in the takeovers of its region."""
 
-    def __init__(
-        self, state: State, links: Links, tasks: Tasks, supervisor: Supervisor, loads: Loads, orders: MemberOrders
-    ) -> None:
-        self._state = state
-        self._links = links
-        self._tasks = tasks
-        self._supervisor = supervisor
-        self._loads = loads
+    def __init__(self, context: HostContext, orders: MemberOrders) -> None:
+        self._state = context.state
+        self._links = context.links
+        self._tasks = context.tasks
+        self._supervisor = context.supervisor
+        self._loads = context.loads
         self._orders = orders
         self._heard_at: dict[str, float] = {}  # by host
         self._useless_since: dict[Node, float] = {}
         self._running: set[str] = set()
-        tasks.repeat("check the voters of this region", self._check, CHECK_SECONDS)
+        context.tasks.repeat("check the voters of this region", self._check, CHECK_SECONDS)
 
     def changes(self) -> Changes:
         """Return the placements that do not show yet that a node on this host is its region's voter."""
@@ -60,13 +56,18 @@ class Takeover:
 
     async def wait_for_standbys(self) -> None:
         """Wait until this host, which has announced that it stops, has no vote that a standby could take."""
+        assert not self._links.is_up(self._links.name)
+
+        def has_successor() -> bool:
+            return any(
+                each.state == "member" and self._links.is_up(each.host) and self._loads.of(each).is_ready
+                for placement, node, voters in self._ready_nodes()
+                if node in voters
+                for each in placement.siblings(node)
+            )
+
         deadline = machine.monotonic() + STOP_SECONDS_MAX
-        while machine.monotonic() < deadline and any(  # noqa: ASYNC110 - there is no event to wait for
-            each.state == "member" and self._links.is_up(each.host) and self._loads.of(each).is_ready
-            for placement, node, voters in self._ready_nodes()
-            if node in voters
-            for each in placement.siblings(node)
-        ):
+        while machine.monotonic() < deadline and has_successor():  # noqa: ASYNC110 - there is no event to wait for
             await asyncio.sleep(CHECK_SECONDS)
 
     def _ready_nodes(self) -> Iterator[tuple[Placement, Node, list[Node]]]:
@@ -75,6 +76,8 @@ class Takeover:
             cluster = self._state.clusters.get(cluster_of(identifier))
             if cluster is None or not load.is_ready or not (placement := self._state.placements.get(cluster.placement)):
                 continue
+
+            # The voters come from the node's own log, because the placement learns of a takeover only afterward.
             for node in placement.nodes:
                 is_own = (node.host, node.identifier, node.state) == (self._links.name, identifier, "member")
                 if is_own and node.slot in placement.standby_slots:
@@ -118,10 +121,14 @@ class Takeover:
         return not load.is_ready or (self._loads.of(own).active_count > 0 and not load.active_count)
 
     def _must_yield(self, voter: Node, now: float) -> bool:
+        """Check whether a voter loses its vote. A host that stops has asked for that, so no time has to pass."""
         is_stopping = voter.host in self._links.present and not self._links.is_up(voter.host)
         return is_stopping or now - self._useless_since.get(voter, now) >= TAKEOVER_SECONDS
 
     async def _take(self, placement: Placement, node: Node) -> None:
+        """Make a node on this host the only voter of its slot."""
+        assert node.host == self._links.name
+        assert placement.key in self._running
         try:
             async with self._supervisor.awake(node.identifier):  # the cluster must not fall asleep with four voters
                 await self._orders.give_vote(placement, node)
