@@ -206,12 +206,11 @@ class KernelClockError:
 _SILENCE_MS_MAX = 3000
 
 
-def _watch(writer: asyncio.StreamWriter) -> None:
+def keep_alive(connection: socket.socket | None) -> None:
     """Set TCP keepalive and a user timeout, so that the kernel closes connections to unresponsive peers.
 
     Otherwise TCP would retransmit with growing backoff, and connections would recover slowly after a partition.
     """
-    connection = writer.get_extra_info("socket")
     if connection is None or connection.family not in (socket.AF_INET, socket.AF_INET6):
         return
 
@@ -232,7 +231,7 @@ def with_keepalive(handler: ConnectionHandler) -> ConnectionHandler:
     """Return a handler that enables TCP keepalive and then calls `handler`."""
 
     async def watched(reader: PeerReader, writer: asyncio.StreamWriter) -> None:
-        _watch(writer)
+        keep_alive(writer.get_extra_info("socket"))
         await handler(reader, writer)
 
     return watched
@@ -270,7 +269,7 @@ class SystemNetwork:
             transport, _ = await loop.create_connection(lambda: protocol, sock=connected, ssl=tls, server_hostname=name)
 
         writer = asyncio.StreamWriter(transport, protocol, reader, loop)
-        _watch(writer)
+        keep_alive(writer.get_extra_info("socket"))
         return reader, writer
 
 

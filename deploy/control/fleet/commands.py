@@ -18,10 +18,10 @@ from journal.channel import Kind
 
 
 class HostStatus(msgspec.Struct):
-    """A host, as the one that answers sees it. It is `starting` until all its members have caught up."""
+    """A host, as the majority sees it. docs/guides/monitor.md explains the states."""
 
     host: Host
-    state: Literal["up", "starting", "full", "stopping", "silent", "lost"]
+    state: Literal["up", "starting", "behind", "slow", "full", "stopping", "silent", "lost", "unknown"]
     node_count: int
     warnings: list[str] = []
     scrub: dict[str, ScrubNote] = {}

@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from deploy.control.fleet.control import Control
 from deploy.control.fleet.links import Links
 from deploy.control.fleet.loads import Loads
+from deploy.control.fleet.routes import Routes
 from deploy.control.fleet.state import State
 from deploy.control.fleet.tasks import Tasks
 from deploy.control.service.clusters import ClusterStore
@@ -23,7 +24,8 @@ class HostContext:
 
     Attributes:
         state, control: This host's copy of the control state, and the means to refresh and change that.
-        links, loads: The connections to the other hosts with their presences, and the reports of all hosts' nodes.
+        links, routes: The connections to the other hosts with their presences, and the state of the network to each.
+        loads: The reports of all hosts' nodes.
         store, supervisor: The records and the processes of the nodes on this host.
     """
 
@@ -31,6 +33,7 @@ class HostContext:
     state: State
     control: Control
     links: Links
+    routes: Routes
     loads: Loads
     tasks: Tasks
     store: ClusterStore

@@ -14,8 +14,8 @@ from deploy.control import machine
 from deploy.control.fleet import first_host, ranged_clones, restoration
 from deploy.control.fleet.admission import HostAdmission, JoinError
 from deploy.control.fleet.audit_replication import AuditReplicator
-from deploy.control.fleet.clocks import FleetClock, wrong_clocks
-from deploy.control.fleet.commands import DRAIN, PUBLISH, STATUS, FleetStatus, HostStatus
+from deploy.control.fleet.clocks import FleetClock
+from deploy.control.fleet.commands import DRAIN, PUBLISH, STATUS, FleetStatus
 from deploy.control.fleet.comparison import Comparison, is_ready
 from deploy.control.fleet.context import HostContext
 from deploy.control.fleet.control import Control
@@ -25,18 +25,19 @@ from deploy.control.fleet.identity import check_host_key, own_host
 from deploy.control.fleet.links import Links, Presence, Unavailable, known_addresses, shared_settings
 from deploy.control.fleet.loads import Loads
 from deploy.control.fleet.member_orders import MemberOrders
-from deploy.control.fleet.monitor import SCRUB, FleetMonitor
+from deploy.control.fleet.monitor import FleetMonitor
 from deploy.control.fleet.nodes import LocalNodes, adoption
-from deploy.control.fleet.placement import Capacity, drain_obstacle, plan
+from deploy.control.fleet.placement import drain_obstacle
 from deploy.control.fleet.port import FleetPort
 from deploy.control.fleet.proxy import Proxy
 from deploy.control.fleet.registry import Registry
 from deploy.control.fleet.repair import Repair
 from deploy.control.fleet.rotation import KeyRotation
-from deploy.control.fleet.scaling import lacks_replicas
+from deploy.control.fleet.routes import Routes
 from deploy.control.fleet.set_aside import SetAside
-from deploy.control.fleet.state import MEMBERS, Changes, Host, State
+from deploy.control.fleet.state import MEMBERS, Changes, State
 from deploy.control.fleet.state_backup import StateBackup
+from deploy.control.fleet.status import DIFFERENCES, FULL_DISK, IS_READY, WARNINGS, StatusJudge
 from deploy.control.fleet.takeover import Takeover
 from deploy.control.fleet.tasks import Tasks
 from deploy.control.fleet.trust import JOIN_HINT, REMOVED, Trust
@@ -48,10 +49,9 @@ from deploy.control.service.audit_store import AuditStore
 from deploy.control.service.backups import BackupScope
 from deploy.control.service.clusters import DATA_NAME, SYSTEM, Cluster, ClusterStore
 from deploy.control.service.lifecycle import Lifecycle
-from deploy.control.service.maintenance import Maintenance, scrub_problems
-from deploy.control.service.metering import DISK_COPIES, Metering
+from deploy.control.service.maintenance import Maintenance
+from deploy.control.service.metering import Metering
 from deploy.control.service.monitor import Monitor
-from deploy.control.service.named_clusters import NAME_TAG
 from deploy.control.service.node_condition import NodeCondition
 from deploy.control.service.operations import Records
 from deploy.control.service.settings import ServiceSettings
@@ -60,7 +60,6 @@ from deploy.control.service.tables import Tables
 from deploy.server.config import ConfigError
 from deploy.server.data.disk_space import default_reserve_bytes
 from deploy.server.sandbox.faults import Faults, FaultyNetwork, SkewedClock
-from journal.channel import Kind
 from journal.environment import Network, WallClock
 from journal.errors import HistoryDiffers
 
@@ -74,11 +73,6 @@ WAKING_SECONDS = 15.0
 CONNECT_SECONDS_MAX = 1.0
 """How long it then waits for the remaining hosts, whose members may have more than its own."""
 JOIN_WARNING_SECONDS = 15.0
-_LISTED_MAX = 3
-_WARNINGS = Kind[bool, list[str]]("warnings")
-_DIFFERENCES = Kind[bool, list[str]]("differences")
-_FULL_DISK = Kind[bool, str]("full disk")
-_IS_READY = Kind[bool, bool]("is ready")
 
 
 class FleetHost:
@@ -132,7 +126,8 @@ class FleetHost:
         self.clock = FleetClock(settings.directory, host_clock, state, links, tasks)
         control = self._control = Control(state, links, tasks, store.directory(SYSTEM) / DATA_NAME, store.accounts)
         loads = self._loads = Loads(links, tasks, supervisor)
-        context = HostContext(settings, state, control, links, loads, tasks, store, supervisor)
+        routes = Routes(state, links, tasks, supervisor)
+        context = HostContext(settings, state, control, links, routes, loads, tasks, store, supervisor)
 
         # Quotas and the bill.
         self.tables: Tables = control
@@ -157,8 +152,9 @@ class FleetHost:
         self._growth = Growth(context, self._repair)
 
         # What the API and the backups need from the fleet.
+        self._judge = StatusJudge(context, self._repair)
         self.monitor: Monitor = FleetMonitor(
-            context, maintenance, self._own_problems, self._problems, self._differences
+            context, maintenance, self._own_problems, self._judge.problems, self._differences
         )
         self._registry = Registry(context, self.monitor)
         self.calls: Calls = self._registry
@@ -175,8 +171,8 @@ class FleetHost:
         proxy = self._proxy = Proxy(context, trust.contexts[1])
         self.destinations: Destinations = proxy
         handlers = {LINK: trust.guard(links.endpoint.admit), PROXY: trust.guard(proxy.serve)}
-        handlers[JOIN] = admission.tls, admission.serve_join
-        self._port = FleetPort(handlers, self._nodes.find, supervisor, tasks)
+        handlers |= {own.name: handlers[LINK], JOIN: (admission.tls, admission.serve_join)}
+        self._port = FleetPort(context, handlers, self._nodes.find)
         self._serve_requests(links)
 
         self._publish_soon = tasks.repeat("publish this host's changes", self._publish, PUBLISH_SECONDS)
@@ -212,10 +208,10 @@ class FleetHost:
         links.serve(STATUS, self._status)
         links.serve(DRAIN, self._drain)
         links.serve(PUBLISH, self._publish_now)
-        links.serve(_WARNINGS, self._warnings)
-        links.serve(_DIFFERENCES, self._differences)
-        links.serve(_FULL_DISK, lambda _: self.metering.full_disk())
-        links.serve(_IS_READY, self._is_ready)
+        links.serve(WARNINGS, self._warnings)
+        links.serve(DIFFERENCES, self._differences)
+        links.serve(FULL_DISK, lambda _: self.metering.full_disk())
+        links.serve(IS_READY, self._is_ready)
 
     async def join(self) -> None:
         """Return when the fleet knows this host, and the host has what the connected hosts know. Raise JoinError."""
@@ -298,6 +294,7 @@ class FleetHost:
         free -= free % 2 ** max(free.bit_length() - 4, 0)
         self._links.announce(free_bytes=free, total_bytes=total, reserve_bytes=default_reserve_bytes(total))
         if self._links.is_removed:
+            await self._nodes.stop_all()
             raise Unavailable(f"this host {REMOVED}. {JOIN_HINT}")
         if not self._state.version:
             return False
@@ -338,6 +335,14 @@ class FleetHost:
     def _is_system_steward(self) -> bool:
         return self._state.is_alone or self._repair.steward(self._state.placements[SYSTEM]) is not None
 
+    async def _status(self, _: bool) -> FleetStatus:
+        self._tasks.stay_active()
+        hosts, problems = await self._judge.survey()
+        awake = sorted({key for presence in self._links.present.values() for key in presence.demanded})
+        warnings = self._admission.warnings() + self._rotation.warnings() + await self._admission.tokens.warnings()
+        backup_bytes = self.metering.backups.used_bytes()
+        return FleetStatus(hosts, list(self._state.placements.values()), awake, problems, warnings, backup_bytes)
+
     async def _warnings(self, _: bool) -> list[str]:
         locked = sorted(self._nodes.locked())
         keys = [f"the KMS key of {len(locked)} cluster(s) is inaccessible, such as {locked[0]}"] if locked else []
@@ -373,6 +378,7 @@ class FleetHost:
         """Check whether all nodes on this host have caught up, and those that should run have a quorum."""
         if not await self._comparison.is_current():
             return False
+
         # A member that was behind may have failed just now.
         self._nodes.announce_conditions(self._maintenance.damaged)
         for identifier, since in self._nodes.held.items():
@@ -382,101 +388,10 @@ class FleetHost:
                 continue
             if not await is_ready(self._store.directory(identifier)) and identifier in self._nodes.held:
                 return False
+
+        # From now on the status no longer takes a node that is behind for a sign that this host is starting.
+        self._links.announce(has_been_ready=True)
         return True
-
-    async def _host_status(self, host: Host, problems: list[str]) -> HostStatus:
-        status = HostStatus(host, "up", self._state.node_counts[host.name])
-        full_disk = ""
-        try:
-            if full_disk := await self._links.call(host.name, _FULL_DISK, True):
-                problems.append(f"host {host.name}: {full_disk}")
-            has_caught_up = await self._links.call(host.name, _IS_READY, True)
-            status.warnings = await self._links.call(host.name, _WARNINGS, True)
-            problems += await self._links.call(host.name, _DIFFERENCES, True)
-        except Unavailable:
-            has_caught_up = False
-        else:
-            with contextlib.suppress(Unavailable):  # release 0.2.0 does not know the request
-                status.scrub = await self._links.call(host.name, SCRUB, True)
-            problems += [f"host {host.name}: {each}" for each in scrub_problems(status.scrub)]
-        if (presence := self._links.present.get(host.name)) is None:
-            status.state = "lost" if host.name in self._repair.lost else "silent"
-        elif presence.is_stopping or not (has_caught_up or full_disk):
-            status.state = "stopping" if presence.is_stopping else "starting"
-        elif full_disk or not presence.has_space or status.node_count >= host.nodes_max:
-            status.state = "full"
-        return status
-
-    async def _status(self, _: bool) -> FleetStatus:
-        state, links, problems = self._state, self._links, []
-        self._tasks.stay_active()
-        try:
-            await self._control.refresh()
-        except Unavailable as error:
-            problems.append(str(error))
-        ordered = sorted(state.hosts.values(), key=lambda host: (host.region, host.zone, host.name))
-        hosts = await asyncio.gather(*[self._host_status(each, problems) for each in ordered])
-        lost = {host.region for host in ordered} - {host.region for host in ordered if host.name in links.present}
-        problems += [f"region {each} is unreachable; `boreal cluster list` shows what works" for each in sorted(lost)]
-        problems += [f"host {each.host.name} is {each.state}" for each in hosts if each.state not in ("up", "full")]
-        awake = sorted({key for presence in links.present.values() for key in presence.demanded})
-        warnings = self._admission.warnings() + self._rotation.warnings() + await self._admission.tokens.warnings()
-        problems += self._problems(names_clusters=True)
-        backup_bytes = self.metering.backups.used_bytes()
-        return FleetStatus(hosts, list(state.placements.values()), awake, problems, warnings, backup_bytes)
-
-    def _label(self, key: str) -> str:
-        name = key != SYSTEM and self._state.clusters[key].tags.get(NAME_TAG)
-        return f"{key} ({name})" if name else key
-
-    def _problems(self, *, names_clusters: bool = False) -> list[str]:
-        """Return the problems that follow from the state and the presences."""
-        state, links, problems = self._state, self._links, []
-        # Any tenant can revoke its key or exceed its memory, which must not keep the fleet from being upgraded.
-        excused = {key for each in links.present.values() for key in each.placements_where(lambda it: it.is_excused)}
-        for name, presence in links.present.items():
-            if presence.is_outdated:
-                problems.append(f"host {name} takes no clients, because it cannot store changes; its log says why")
-            if failing := sorted(presence.placements_where(lambda it: it.is_failing) - excused):
-                problems.append(f"{len(failing)} member(s) on host {name} fail, such as {failing[0]}; its log says why")
-        if self._repair.is_paused:
-            problems.append("repairs are paused, because a third of the hosts are silent; drain those that are lost")
-        problems += filter(
-            None, [drain_obstacle(state, name) for name, each in state.hosts.items() if each.is_draining]
-        )
-        problems += restoration.problems(state) + wrong_clocks(links)
-        degraded, exposed, moving, outdated = [], [], [], []
-        releases, capacity = {host.release for host in state.hosts.values()}, Capacity.of(state, links)
-        # One host promises no replication, even if a second one has come and gone.
-        voters_min = 0 if len(state.hosts) == state.member_count == 1 else MEMBERS
-        for key, placement in state.placements.items():
-            if key != SYSTEM and (key in excused or not state.clusters[key].takes_clients):
-                continue
-            size_bytes = DISK_COPIES * self._store.accounts.size(key).size_bytes * (placement.layout == "full")
-            planned = plan(placement, capacity, size_bytes) if placement.standby_slots else placement
-            if sum(links.can_run(node.host, placement) for node in placement.voters) < voters_min:
-                degraded.append(key)
-            elif lacks_replicas(placement, links.is_up, self._loads.of):
-                exposed.append(key)
-            elif any(node.state != "member" for node in planned.nodes) or any(
-                state.hosts[node.host].is_draining for node in placement.all_nodes
-            ):
-                moving.append(key)
-            elif len(releases) == 1 and placement.release not in ("", *releases):
-                outdated.append(key)  # the next upgrade must wait, or the cluster would skip a release
-        for keys, what in (
-            (degraded, "fewer than three voters are up"),
-            (exposed, "some range is not in two zones"),
-            (moving, "members have yet to move"),
-            (outdated, "the new release has yet to run"),
-        ):
-            if keys and not names_clusters:
-                system = ", counting its system cluster" if SYSTEM in keys else ""
-                problems.append(f"{what} in {len(keys)} of the fleet's clusters{system}")
-            elif keys:
-                more = f" and {len(keys) - _LISTED_MAX} more" if len(keys) > _LISTED_MAX else ""
-                problems.append(f"{what} in cluster {', '.join(map(self._label, keys[:_LISTED_MAX]))}{more}")
-        return problems
 
 
 def _surroundings(faults: Faults | None) -> tuple[Network, WallClock]:

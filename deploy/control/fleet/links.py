@@ -6,20 +6,19 @@ import asyncio
 import dataclasses
 import logging
 import ssl
-from collections.abc import Awaitable, Callable, Collection
-from functools import partial
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from typing import Any, TypeVar
 
 import msgspec
 
 from deploy.control import machine
 from deploy.control.fleet.host_keys import LINK, peer_certificate
-from deploy.control.fleet.state import Placement, State
+from deploy.control.fleet.state import Host, Placement, State
 from deploy.control.fleet.tasks import EXPECTED, Tasks
 from deploy.control.fleet.trust import REMOVED, Admissions
 from deploy.control.service.node_condition import NodeCondition
 from deploy.control.service.settings import ServiceSettings
-from journal.channel import Channel, Endpoint, Kind, Reply
+from journal.channel import SILENT_SECONDS, Channel, Endpoint, Kind, Reply
 from journal.configuration import Peer
 from journal.environment import Network
 from journal.errors import BorealError
@@ -29,7 +28,6 @@ logger = logging.getLogger(__name__)
 REDIAL_SECONDS = 0.5
 CALL_SECONDS_MAX = 30.0
 FREE_BYTES_MIN = 256 << 20
-PROBES_MAX = 5
 
 Body = TypeVar("Body")
 Result = TypeVar("Result")
@@ -64,6 +62,8 @@ class Presence(msgspec.Struct, frozen=True):
         evicted: The placement whose member should move away because the disk is filling, or "".
         cores: How many CPU cores it may use, or 0 if unknown.
         clock_ahead_us: How far its clock is ahead of the fleet's time. 0 if it agrees; None if its release cannot tell.
+        detours, poor_links: The hosts that it reaches through a third one, and those that answer it slowly (`routes`).
+        has_been_ready: A status has found all its nodes caught up since it started.
     """
 
     name: str
@@ -88,6 +88,9 @@ class Presence(msgspec.Struct, frozen=True):
     evicted: str = ""
     cores: float = 0
     clock_ahead_us: int | None = None
+    detours: frozenset[str] = frozenset()
+    poor_links: frozenset[str] = frozenset()
+    has_been_ready: bool = False
 
     @property
     def has_space(self) -> bool:
@@ -116,7 +119,7 @@ class Presence(msgspec.Struct, frozen=True):
 
 
 _PRESENCE = Kind[Presence, None]("presence")
-_PING = Kind[bool, bool]("ping")
+PING = Kind[bool, bool]("ping")
 
 
 class Links:
@@ -125,8 +128,7 @@ class Links:
     Attributes:
         network: Opens all connections to other hosts.
         present: The presence of each host that is connected, and of this one.
-        late: The connected hosts that have not answered during the last `PROBES_MAX` calls of `probe`.
-        on_change: Callbacks for changes of `present` and `late`.
+        on_change: Callbacks for changes of `present`.
         problem: Why the latest attempt to connect failed.
         is_removed: Another host has said that this one has been removed from the fleet.
     """
@@ -143,14 +145,13 @@ class Links:
         self.network = network or machine.environment().network
         self.name = own.name
         self.present = {own.name: own}
-        self.late: set[str] = set()
         self.on_change: list[Callable[[], None]] = []
         self.problem = ""
         self.is_removed = False
         self.endpoint = open_endpoint(contexts, network)
         self.endpoint.serve(_PRESENCE, self._on_presence)
-        self.endpoint.serve(_PING, lambda _, __, reply: reply(True))
-        self._probe_counts: dict[str, int] = {}  # by host, since its unanswered ping
+        self.endpoint.serve(PING, lambda _, __, reply: reply(True))
+        self._detours: Mapping[Host, Host] = {}
         self._tasks = tasks
         self._names: dict[Channel, str] = {}
         self._dialers: dict[Address, asyncio.Task[None]] = {}
@@ -201,6 +202,10 @@ class Links:
             if address not in self._dialers:
                 self._dialers[address] = self._tasks.spawn(self._dial(address))
 
+    def use_detours(self, detours: Mapping[Host, Host]) -> None:
+        """Reach these hosts through others from now on, and all the rest directly."""
+        self._detours = detours
+
     def close_refused(self) -> None:
         """Close the connections for whose certificate the constructor's `refusal` now gives a reason."""
         for channel in self.endpoint.channels:
@@ -245,40 +250,23 @@ class Links:
         for channel in {name: channel for channel, name in self._names.items()}.values():
             channel.send(kind, body)
 
-    def probe(self, names: Collection[str]) -> None:
-        """Ping hosts, and update `late`. Counting calls keeps a pause of this host from being taken for theirs."""
-        counts = self._probe_counts
-
-        def answered(name: str, _: bool | None) -> None:
-            del counts[name]
-
-        # Each host has at most one ping in flight. A connection that closes answers it too.
-        for name in names:
-            if name in counts:
-                counts[name] += 1
-            elif (channel := self._channel_to(name)) is not None:
-                counts[name] = 0
-                channel.request(_PING, True, partial(answered, name))
-
-        if (late := {name for name, count in counts.items() if count >= PROBES_MAX}) != self.late:
-            self.late = late
-            self._notify()
-
     def _channel_to(self, name: str) -> Channel | None:
         """Return the newest connection to a host. An older one may lead to a process that has died."""
         return next((channel for channel, each in reversed(self._names.items()) if each == name), None)
 
     async def _dial(self, address: Address) -> None:
         """Keep a connection to an address until the task is canceled."""
-        channel = None
+        channel, used = None, peer_at(address)
         while True:
-            # Both hosts dial, and one connection is enough, whichever has opened it.
-            is_open = channel is not None and not channel.is_closed
-            if not is_open and all(each.address != address for each in self.present.values()):
+            # Both hosts dial, and one connection is enough, whichever has opened it. A new route needs a new one.
+            wanted, is_open = self._peer_at(address), channel is not None and not channel.is_closed
+            earlier = [each for each, name in self._names.items() if self.present[name].address == address]
+            if wanted != used or not (is_open or earlier):
                 try:
-                    channel = await self.endpoint.connect(peer_at(address))
+                    channel, used = await self.endpoint.connect(wanted), wanted
                     self.close_refused()  # the host may have been removed since the handshake
                     channel.send(_PRESENCE, self.present[self.name])
+                    await self._replace(earlier, channel)
                 except ssl.SSLCertVerificationError:
                     self.problem = f"{address[0]}:{address[1]} is not a known host of this fleet"
                 except OSError as error:
@@ -287,6 +275,19 @@ class Links:
                     # A removed host gets no more rows, so it learns of its removal only from this refusal.
                     self.is_removed |= f"{self.name} {REMOVED}" in self.problem
             await asyncio.sleep(REDIAL_SECONDS)
+
+    def _peer_at(self, address: Address) -> Peer:
+        """Return how to reach an address. On a detour, the host's name tells the third host where to forward to."""
+        for host, helper in self._detours.items():
+            if (host.address, host.port) == address:
+                return Peer(LINK, f"{host.name}@{helper.address}", helper.port)
+        return peer_at(address)
+
+    async def _replace(self, earlier: list[Channel], channel: Channel) -> None:
+        """Close the connections on an old route once a new one works, so that the host is never missed."""
+        if earlier and await self.wait_until(lambda: channel in self._names, SILENT_SECONDS):
+            for each in earlier:
+                each.close()
 
     def _on_presence(self, channel: Channel, presence: Presence, _: Reply) -> None:
         own = self.present[self.name]

@@ -1,4 +1,9 @@
-"""The load of every running SQL node of the fleet. A host whose clusters all sleep sends nothing."""
+"""The load and health of every running SQL node of the fleet. A host whose clusters all sleep sends nothing.
+
+Each node keeps trying a strong read, and reports whether it can commit and read now. Logins, `/ready`, the choice of a
+node, the moving of sessions and the status all follow that one signal. Only while no node of a cluster runs does a host
+have to infer the cluster's health, from the hosts that it reaches.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +11,7 @@ from collections.abc import Iterable
 
 from deploy.control import machine
 from deploy.control.fleet.links import Links
-from deploy.control.fleet.state import Node
+from deploy.control.fleet.state import Node, Placement
 from deploy.control.fleet.tasks import Tasks
 from deploy.control.service.channel import NodeLoad
 from deploy.control.service.clusters import SYSTEM
@@ -15,7 +20,7 @@ from journal.channel import Kind
 
 CHECK_SECONDS = 0.25
 SEND_SECONDS = 1.0
-"""The interval between two reports, unless a node has started, stopped, or changed its readiness."""
+"""The interval between two reports, unless a node has started, stopped, or changed its health."""
 BEHIND_SECONDS = 1.0
 _LOADS = Kind[tuple[str, dict[str, NodeLoad]], None]("loads")
 
@@ -41,6 +46,15 @@ class Loads:
         """Return a node's load. One that does not run, or whose host is silent, is idle and not ready."""
         return self.by_host.get(node.host, {}).get(node.identifier) or NodeLoad()
 
+    def is_available(self, placement: Placement) -> bool:
+        """Check whether a client of a cluster could work through this host. This wakes nothing."""
+        loads = [self.of(node) for node in placement.all_nodes if node.runs_sql and node.host in self._links.present]
+        if any(each.is_ready for each in loads):
+            return True
+
+        # A node that is neither ready nor stranded sleeps, is waking, or has a full disk, on which it still reads.
+        return self._links.has_quorum(placement) and not all(each.is_stranded for each in loads)
+
     def is_behind(self, node: Node, others: Iterable[Node]) -> bool:
         """Check whether a node has been running but not ready for `BEHIND_SECONDS`, while another has been ready."""
         now = machine.monotonic()
@@ -58,9 +72,10 @@ class Loads:
     async def _send(self) -> None:
         name, own = self._links.name, self._supervisor.loads()
         own.pop(SYSTEM, None)
-        earlier = self._since[name]
+        earlier = {identifier: (load.is_ready, load.is_stranded) for identifier, load in self.by_host[name].items()}
+        has_changed = earlier != {identifier: (load.is_ready, load.is_stranded) for identifier, load in own.items()}
         self._note(name, own)
-        if earlier != self._since[name] or (own and machine.monotonic() >= self._sent_at + SEND_SECONDS):
+        if has_changed or (own and machine.monotonic() >= self._sent_at + SEND_SECONDS):
             self._sent_at = machine.monotonic()
             self._links.broadcast(_LOADS, (name, own))
 

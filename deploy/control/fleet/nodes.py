@@ -218,6 +218,11 @@ class LocalNodes:
             if (streams := report.apply(each.streams)) != each.streams
         }
 
+    async def stop_all(self) -> None:
+        """Stop the nodes of a host that has been removed, and so gets no rows that would. Their files stay."""
+        if len(self._links.present) == 1:  # Otherwise only one host may think so.
+            await asyncio.gather(*[self._supervisor.remove(each.identifier) for each in self._store.all()])
+
     def announce_demand(self) -> None:
         """Tell all hosts which placements have demand here, so that they hold their nodes of those."""
         records = filter(None, map(self._store.get, self._supervisor.demanded))

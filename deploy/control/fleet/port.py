@@ -1,23 +1,28 @@
 """The fleet port, which carries all traffic between hosts. The TLS server name (SNI) says who a connection is for.
 
-A connection for a node is passed to the node's process unread, so the service is not in the path of Raft.
+A connection for a node is passed to the node's process unread, so the service is not in the path of Raft. One
+that is for another host is on a detour (`routes`), and is forwarded.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import socket
 import ssl
 from collections.abc import Callable, Mapping
 
 from deploy.control import machine
-from deploy.control.fleet.tasks import Tasks
+from deploy.control.fleet.context import HostContext
+from deploy.control.fleet.host_keys import LINK
+from deploy.control.fleet.proxy import STALLED_MAX, copy_bytes
+from deploy.control.fleet.state import Host
 from deploy.control.service.router import ClientConnection, server_name
-from deploy.control.service.supervisor import Supervisor
 from journal.environment import ConnectionHandler
 from journal.frames import PeerReader
 from journal.pending_connections import PendingConnections
+from journal.runtime.host import keep_alive
 
 logger = logging.getLogger(__name__)
 
@@ -41,15 +46,19 @@ class FleetPort:
 
     def __init__(
         self,
+        context: HostContext,
         handlers: Mapping[str, tuple[ssl.SSLContext, ConnectionHandler]],
         find: Callable[[str], str | None],
-        supervisor: Supervisor,
-        tasks: Tasks,
     ) -> None:
         self._handlers = handlers
         self._find = find
-        self._supervisor = supervisor
-        self._tasks = tasks
+        self._links = context.links
+        self._routes = context.routes
+        self._supervisor = context.supervisor
+        self._tasks = context.tasks
+        forwarded_max = machine.descriptor_limit() // 16
+        self._forwarded = PendingConnections(forwarded_max, forwarded_max, math.inf)
+        self._stalled = PendingConnections(STALLED_MAX, STALLED_MAX, math.inf)
         self._loop = asyncio.get_running_loop()
         self._pending = PendingConnections(PENDING_MAX, PENDING_PER_ADDRESS_MAX, PENDING_SECONDS_MAX)
 
@@ -90,10 +99,23 @@ class FleetPort:
                 await handler(reader, asyncio.StreamWriter(transport, protocol, reader, self._loop))
             elif (identifier := self._find(name)) is not None:
                 await self._supervisor.hand_over_peer(identifier, connected)
+            elif (host := self._routes.forwarding_target(name)) is not None:
+                self._pending.leave(pending)
+                await self._forward(pending, address, host)
         except OSError as error:  # includes ssl.SSLError
             logger.debug("dropped a connection from %s: %r", address, error)
         finally:
             release()
+
+    async def _forward(self, connection: ClientConnection, address: str, host: Host) -> None:
+        """Copy the bytes of a detour until either side closes. At the limit, the busiest address loses its oldest."""
+        keep_alive(connection.socket)
+        with self._forwarded.counting(address, connection.abort):
+            reader, writer = await self._links.network.connect(f"{LINK}@{host.address}", host.port, None)
+            try:
+                await copy_bytes(connection.socket, reader, writer, self._stalled, address)
+            finally:
+                writer.close()
 
     async def _peek(self, connected: machine.Socket, count: int) -> bytes:
         """Wait for the first `count` bytes, and leave them in the socket. Raise OSError if it closes first."""

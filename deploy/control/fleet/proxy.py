@@ -23,10 +23,10 @@ from deploy.control.fleet.context import HostContext
 from deploy.control.fleet.host_keys import PROXY
 from deploy.control.fleet.links import Unavailable
 from deploy.control.fleet.state import Node
-from deploy.control.service.channel import BUSY_SHARES, Client
+from deploy.control.service.channel import BUSY_SHARES, Client, Evacuate, NodeLoad
 from deploy.control.service.clusters import Cluster, cluster_of, peer_endpoint
 from deploy.control.service.proxy_slots import ProxySlots
-from deploy.control.service.supervisor import not_active
+from deploy.control.service.supervisor import not_active, stranded
 from frontend.errors import SqlError
 from journal.channel import Kind
 from journal.frames import read_frame, write_frame
@@ -60,6 +60,7 @@ class Proxy:
         self._control = context.control
         self._state = context.state
         self._links = context.links
+        self._routes = context.routes
         self._tasks = context.tasks
         self._store = context.store
         self._supervisor = context.supervisor
@@ -80,7 +81,7 @@ class Proxy:
         context.links.endpoint.serve(_CANCEL, lambda _, key, __: context.supervisor.cancel(*key))
         context.links.on_change.append(self._drop_orphans)
         context.links.on_change.append(
-            context.tasks.repeat("end the connections to failed nodes", self._drop_replaced, CHECK_SECONDS)
+            context.tasks.repeat("take clients off failed nodes", self._leave_failed_nodes, CHECK_SECONDS)
         )
 
     def offer(self, identifier: str, client: machine.Socket, message: Client) -> bool:
@@ -127,20 +128,15 @@ class Proxy:
         raise refusal
 
     def refusal(self, identifier: str) -> SqlError | None:
-        """Return an error unless this host reaches a majority of a cluster's votes. This wakes nothing."""
+        """Return an error unless a cluster's clients could work through this host. This wakes nothing."""
         if (cluster := self._state.clusters.get(identifier)) is None:
             return self._supervisor.refusal(identifier)
         if not cluster.takes_clients:
             return not_active(self._settings, cluster)
-        placement = self._state.placements[cluster.placement]
-        has_sql = any(node.runs_sql and node.host in self._links.present for node in placement.all_nodes)
         if not self._links.is_up(self._links.name):
             message = "unable to accept connection, the service is shutting down"
-        elif not (self._links.has_quorum(placement) and has_sql):
-            message = "unable to accept connection, this host cannot reach a quorum of the cluster"
-        else:
-            return None
-        return SqlError("57P03", message, hint="Use another host, or check the hosts with `boreal status`.")
+            return SqlError("57P03", message, hint="Use another host, or check the hosts with `boreal status`.")
+        return None if self._loads.is_available(self._state.placements[cluster.placement]) else stranded()
 
     def cancel(self, process_id: int, secret: int) -> None:
         """Pass a CancelRequest to all hosts, because it does not name its cluster."""
@@ -159,7 +155,7 @@ class Proxy:
                     await self._supervisor.hand_over(identifier, there, message)
                     there.close()
                     write_frame(writer, b"")
-                    await _copy(here, reader, writer, self._stalled, message.address)
+                    await copy_bytes(here, reader, writer, self._stalled, message.address)
             except SqlError as error:
                 write_frame(writer, msgspec.msgpack.encode((error.sqlstate, error.message, error.hint)))
 
@@ -187,26 +183,30 @@ class Proxy:
         """Return the nodes that can serve a cluster's clients, in the order in which to try them."""
         if (cluster := self._state.clusters.get(identifier)) is None or not cluster.takes_clients:
             return []
-        placement = self._state.placements[cluster.placement]
-        needs_gateway = placement.layout != "full"  # which a client then wakes, like a member
+        placement, links = self._state.placements[cluster.placement], self._links
+
+        # While the members have all tables, a gateway is only an addition, and gets clients only when it is ready.
+        # Otherwise a client wakes one, like a member. A node that keeps failing is tried only if there is no other.
+        needs_gateway = placement.layout != "full"
         nodes = [
             node
             for node in placement.all_nodes
-            if node.runs_sql and node.state == "member" and self._links.is_up(node.host)
-            if not self._links.present[node.host].is_outdated
+            if node.runs_sql and node.state == "member" and links.is_up(node.host)
+            if not (links.present[node.host].is_outdated or self._loads.of(node).is_stranded)
             if node.slot.role == "full" or needs_gateway or self._loads.of(node).is_ready
         ]
-        nodes = [node for node in nodes if self._links.can_run(node.host, placement)] or nodes
+        nodes = [node for node in nodes if links.can_run(node.host, placement)] or nodes
 
         def rank(node: Node) -> tuple[float, ...]:
+            # A working node in another region is better than one in this region that does not work.
             load = self._loads.of(node)
-            is_down = node.host in self._links.late or self._loads.is_behind(node, nodes)
+            is_down = self._routes.is_impaired(node.host) or self._loads.is_behind(node, nodes)
             tier = is_down, node.slot.cluster != identifier, needs_gateway and node.slot.role == "full", node.is_standby
+
+            # Within a tier, a weighted random order spreads the clients.
             if self._is_preferred(node, nodes):
                 return *tier, False, 0.0
-            # The least of several exponential draws is each node's with a probability in proportion to its rate.
-            draw = -math.log(1 - machine.random_fraction()) / (WEIGHT_MIN + 1 - load.busy)
-            return *tier, not load.is_ready, draw
+            return *tier, not load.is_ready, -math.log(1 - machine.random_fraction()) / (WEIGHT_MIN + 1 - load.busy)
 
         return sorted(nodes, key=rank)
 
@@ -244,7 +244,7 @@ class Proxy:
                 return False
             own.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
             opened = closing.pop_all()
-        copying = self._tasks.spawn(_copy(own, reader, writer, self._stalled, message.address))
+        copying = self._tasks.spawn(copy_bytes(own, reader, writer, self._stalled, message.address))
         copying.add_done_callback(lambda _: opened.close())
         return True
 
@@ -295,24 +295,46 @@ class Proxy:
         finally:
             del self._targets[end]
 
-    def _is_replaced(self, node: Node) -> bool:
-        """Check whether a node is behind or its host is late, while a sibling can take its clients."""
-        links = self._links
-        if (cluster := self._state.clusters.get(node.slot.cluster)) is None:
-            return False
-        placement = self._state.placements[cluster.placement]
-        members = [each for each in placement.siblings(node) if each.state == "member"]
-        able = [each for each in members if links.can_run(each.host, placement) and each.host not in links.late]
-        return bool(able) and (node.host in links.late or self._loads.is_behind(node, able))
+    # ── clients of nodes that have failed ──────────────────────────────────────────────────────────────────────────
 
-    async def _drop_replaced(self) -> None:
-        nodes = {
-            node
-            for node in set(self._targets.values())
-            if node.host not in self._links.present or self._is_replaced(node)
-        }
-        for end in [end for end, node in self._targets.items() if node in nodes] if nodes else ():
+    def _is_replaced(self, node: Node) -> bool:
+        """Check whether this host cannot get through to a node, while it could to another that is ready."""
+        if not self._routes.is_impaired(node.host):
+            return False
+        others = [each for each in self._nodes(node.slot.cluster) if not self._routes.is_impaired(each.host)]
+        return any(self._loads.of(each).is_ready for each in others)
+
+    async def _leave_failed_nodes(self) -> None:
+        """End the proxied connections that lead nowhere, and take the sessions off this host's failed nodes."""
+        links = self._links
+        targets = set(self._targets.values())
+        failed = {node for node in targets if node.host not in links.present or self._is_replaced(node)}
+        for end in [end for end, node in self._targets.items() if node in failed]:
             end()
+
+        for identifier, load in self._loads.by_host[links.name].items():
+            if load.client_count and not load.is_ready and (order := self._evacuation(identifier, load)):
+                self._supervisor.send(identifier, order)
+
+    def _evacuation(self, identifier: str, load: NodeLoad) -> Evacuate | None:
+        """Return what a node that is not ready should do with its sessions, or None if they should stay."""
+        if (cluster := self._state.clusters.get(cluster_of(identifier))) is None:
+            return None
+        placement, own_host = self._state.placements[cluster.placement], self._links.name
+        own = next((it for it in placement.all_nodes if (it.host, it.identifier) == (own_host, identifier)), None)
+
+        # A node that is only busy or waking will serve its sessions later. One that is current lacks disk space.
+        if own is None or not (load.is_stranded or load.is_current):
+            return None
+
+        # Sessions move only within their region, because they would not return from another.
+        others = [each for each in self._nodes(cluster.identifier) if each != own]
+        if self._loads.is_behind(own, others):
+            near = [each for each in others if each.slot.cluster == own.slot.cluster]
+            return Evacuate(may_move=self._loads.is_behind(own, near))
+
+        # If this host is cut off, the next one in a client's URL may work. If the cluster has failed, none does.
+        return Evacuate(may_move=False) if load.is_stranded and not self._links.has_quorum(placement) else None
 
     def _drop_orphans(self) -> None:
         """End the connections through hosts that have fallen silent, so that clients reconnect and locks are freed."""
@@ -321,7 +343,7 @@ class Proxy:
                 writer.transport.abort()
 
 
-async def _copy(
+async def copy_bytes(
     local: machine.Socket,
     reader: asyncio.StreamReader,
     writer: asyncio.StreamWriter,

@@ -128,7 +128,8 @@ class Registry:
         hosts = [node.host for node in placement.nodes if node.identifier == cluster.identifier]
         loads = [self._loads.by_host.get(host, {}).get(cluster.identifier) for host in hosts]
         sizes = [load.size_bytes for load in loads if load is not None]
-        is_available = self._links.has_quorum(placement) and any(self._links.can_run(host, placement) for host in hosts)
+        has_host = any(self._links.can_run(host, placement) for host in hosts)
+        is_available = has_host and self._loads.is_available(placement)
         return Condition(is_available, bool(sizes), max(sizes, default=None))
 
     def password_secrets(self) -> list[bytes]:

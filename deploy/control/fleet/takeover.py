@@ -37,6 +37,7 @@ class Takeover:
     def __init__(self, context: HostContext, orders: MemberOrders) -> None:
         self._state = context.state
         self._links = context.links
+        self._routes = context.routes
         self._tasks = context.tasks
         self._supervisor = context.supervisor
         self._loads = context.loads
@@ -91,8 +92,7 @@ class Takeover:
             return  # A host that is stopping, or not in the fleet, must not take a vote.
 
         # A failed voter's time counts from when its host was last heard, and not from when the failure was noticed.
-        links.probe([name for name, host in hosts.items() if host.region == hosts[links.name].region])
-        heard = links.present.keys() - links.late
+        heard = links.present.keys() - self._routes.late
         self._heard_at = {name: now if name in heard else self._heard_at.get(name, now) for name in hosts}
 
         # A voter that is useful again is left out of the new table, so its time starts over.

@@ -14,6 +14,7 @@ from typing import Annotated, Literal, get_args
 
 import msgspec
 
+from deploy.control.service.detours import Detours
 from deploy.control.service.streams import Grant, GrantWanted, StreamOrders, StreamReport
 from deploy.server.config import Config
 from deploy.server.confinement import Confinement
@@ -97,6 +98,13 @@ class Start(msgspec.Struct, frozen=True):
     peers: tuple[PeerEndpoint, ...] = ()
     limits: Limits = Limits()
     size_bytes: int = 0
+    detours: Detours = {}
+
+
+class Reroute(msgspec.Struct, frozen=True):
+    """Reach these hosts through others from now on, and all the rest directly."""
+
+    detours: Detours
 
 
 class PeerSocket(msgspec.Struct, frozen=True):
@@ -140,6 +148,16 @@ class Shed(msgspec.Struct, frozen=True):
     target: int = 0
 
 
+class Evacuate(msgspec.Struct, frozen=True):
+    """The node cannot commit, so give up each session when it has no transaction.
+
+    Attributes:
+        may_move: Another node of the region can take them. Those that do not move end, and their clients reconnect.
+    """
+
+    may_move: bool
+
+
 class Forked(msgspec.Struct, frozen=True):
     """The first message of a process."""
 
@@ -165,6 +183,7 @@ class NodeLoad(msgspec.Struct, omit_defaults=True):
     Attributes:
         busy: The share of its time, from 0 to 1, in which the node has run or waited for a core.
         is_ready: It can commit, and read all tables.
+        is_stranded: It is not ready, and has just been refused a strong read, as any of its clients would be.
         active_count: Its clients, without the sessions that have been idle since the last report.
         size_bytes: The approximate size of all tables and indexes.
         uses_columns: It has recently run an analytic query on columns.
@@ -187,6 +206,7 @@ class NodeLoad(msgspec.Struct, omit_defaults=True):
     has_tables: bool = True
     is_archived: bool = False
     awaits_base: bool = False
+    is_stranded: bool = False
 
 
 class Status(msgspec.Struct, frozen=True):
@@ -281,11 +301,11 @@ class Stopped(msgspec.Struct, frozen=True):
 
 
 Message = (
-    Start | Client | PeerSocket | Wake | Cancel | Reload | Sleep | Leave | Shed | Move
+    Start | Client | PeerSocket | Wake | Cancel | Reload | Sleep | Leave | Shed | Evacuate | Move | Reroute
     | Forked | Status | Activity | Stopping | Locked | LoggedIn | Stopped
     | StreamOrders | Grant | StreamReport | GrantWanted | Limits | Metered | Upload
 )  # fmt: skip
-_FROM_CLUSTER = {kind.__name__: kind for kind in get_args(Message) if kind is not Start}
+_FROM_CLUSTER = {kind.__name__: kind for kind in get_args(Message) if kind not in (Start, Reroute)}
 
 
 def _decode_from_cluster(body: bytes) -> object:

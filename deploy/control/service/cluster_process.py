@@ -33,6 +33,7 @@ from deploy.control.service.channel import (
     Cancel,
     Client,
     Demand,
+    Evacuate,
     Leave,
     Limits,
     Locked,
@@ -40,6 +41,7 @@ from deploy.control.service.channel import (
     Move,
     PeerSocket,
     Reload,
+    Reroute,
     Shed,
     Sleep,
     Start,
@@ -49,6 +51,7 @@ from deploy.control.service.channel import (
     Upload,
     Wake,
 )
+from deploy.control.service.detours import DetourNetwork
 from deploy.control.service.idle_sessions import IdleSessions
 from deploy.control.service.moved_sessions import MovedSessions
 from deploy.control.service.node_load import LoadMeter
@@ -134,8 +137,9 @@ async def _run(start: Start, channel: Channel, abandon: Callable[[], None]) -> i
     try:
         # Until a clean stop replaces it, this wake time has the next service start the node again.
         write_wake_time(data.parent, 0.0)
-        node, network = await _create_node(start)
-        process = _ClusterProcess(node, channel, start, network, abandon)
+        detours = DetourNetwork(start.detours)
+        node, network = await _create_node(start, detours)
+        process = _ClusterProcess(node, channel, start, network, detours, abandon)
         process.start()  # The node needs the sockets of its peers to start.
         if start.has_demand:
             node.hasten_election()
@@ -186,7 +190,7 @@ async def _run(start: Start, channel: Channel, abandon: Callable[[], None]) -> i
     return 0
 
 
-async def _create_node(start: Start) -> tuple[Node, HostedNetwork]:
+async def _create_node(start: Start, detours: DetourNetwork) -> tuple[Node, HostedNetwork]:
     """Wait for the data directory, unlock and enter it, and return the node, which has not started, and its network."""
     data = Path(start.config.node.data_directory)
     data.mkdir(exist_ok=True)
@@ -200,7 +204,8 @@ async def _create_node(start: Start) -> tuple[Node, HostedNetwork]:
     own = machine.environment()
     network = HostedNetwork(own.network)
     environment = None if config.consensus.faults_file else dataclasses.replace(own, network=network)
-    return Node(config, environment, hosted_as=start.number, network=network, peers=start.peers), network
+    node = Node(config, environment, hosted_as=start.number, network=network, route=detours.over, peers=start.peers)
+    return node, network
 
 
 def _leave_files(node: Node, wake_at: float | None) -> None:
@@ -270,8 +275,15 @@ class _ClusterProcess:
     _receiving: asyncio.Task[None]
 
     def __init__(
-        self, node: Node, channel: Channel, start: Start, network: HostedNetwork, abandon: Callable[[], None]
+        self,
+        node: Node,
+        channel: Channel,
+        start: Start,
+        network: HostedNetwork,
+        detours: DetourNetwork,
+        abandon: Callable[[], None],
     ) -> None:
+        self._detours = detours
         self._abandon = abandon
         self._node = node
         self._channel = channel
@@ -495,6 +507,8 @@ class _ClusterProcess:
         await self._sessions.block(self._channel, min(self._due_seconds() - self._linger_seconds, PAUSED_SECONDS_MAX))
         if node.member is not None:
             node.replica.consensus.awaken()
+        if node.journal.readiness is not None:
+            node.journal.readiness.forget_refusal()
         await asyncio.sleep(0)  # the event loop's clock advances only between iterations
         node.loop_waiting.start()
 
@@ -579,6 +593,10 @@ class _ClusterProcess:
                 case Shed():  # Idle sessions would otherwise keep a leaving gateway, and so its cluster, running.
                     self._shed = message
                     self._take_demand()
+                case Evacuate() if self._node.listener is not None:
+                    self.moved.evacuate(message)
+                case Reroute():
+                    self._detours.use(message.detours)
                 case Wake(has_demand=True):
                     self._take_demand()
                 case _ if client is not None and self._node.listener is None:

@@ -23,7 +23,7 @@ from typing import Any, cast
 import msgspec
 
 from deploy.control import machine
-from deploy.control.service.channel import MOVES_MAX, Move, Shed
+from deploy.control.service.channel import MOVES_MAX, Evacuate, Move, Shed
 from deploy.server.node.server import Node
 from frontend.errors import SqlError
 from frontend.http.tunnel import Tunnel
@@ -186,6 +186,22 @@ class MovedSessions:
         """Start moving some sessions."""
         self._spawn(self._shed(order))
 
+    def evacuate(self, order: Evacuate) -> None:
+        """Move or end each session as soon as it has no transaction, unless the node has recovered by then."""
+
+        def leave(connection: PostgresConnection) -> None:
+            if self._listener.draining:  # This order has replaced that of a stop.
+                self._leave(0, connection)
+            elif not self._node.is_ready:
+                # A session that has come from another node returns there, and that node looks further.
+                if order.may_move or isinstance(connection.channel, _Link):
+                    self._leave(0, connection)
+                if connection in self._listener.connections:
+                    connection.terminate(_cannot_commit())
+
+        for each in list(self._listener.connections):
+            each.drain(leave)
+
     def take_socket(self, move: Move, connected: machine.Socket) -> None:
         """Accept the service's answer to a `Move`."""
         if move in self._sockets and not self._sockets[move].done():
@@ -342,6 +358,11 @@ class MovedSessions:
             listener.registry.add_earlier_key(connection.startup.process_id, link.cancel_key)
             link.is_open = True
             transport.write(_frame(b""))
+
+
+def _cannot_commit() -> SqlError:
+    message = "terminating connection because this node cannot commit"
+    return SqlError("57P03", message, severity="FATAL", hint="Connect again. Another node or host takes the session.")
 
 
 async def _copy(

@@ -22,11 +22,16 @@ class LoadMeter:
         self._measured = machine.monotonic(), machine.runnable_seconds()
 
     def is_outdated(self, load: NodeLoad | None) -> bool:
-        """Check whether a member's readiness or voters have changed since a report. A failover waits for those."""
+        """Check whether the node's health or its voters have changed since a report. A failover waits for those."""
         node = self._node
-        if load is None or node.member is None:
+        if load is None:
             return False
-        return (load.is_ready, load.voters) != (node.is_ready, node.replica.consensus.voters)
+        if load.is_stranded != node.is_stranded:
+            return True
+        return node.member is not None and (load.is_ready, load.voters) != (
+            node.is_ready,
+            node.replica.consensus.voters,
+        )
 
     def measure(self) -> NodeLoad | None:
         """Return the load since the last call, or None for a witness and a storage node."""
@@ -37,6 +42,7 @@ class LoadMeter:
         self._measured = now, after
         # The first interval is too short to mean anything.
         load = NodeLoad(min((after - before) / max(now - then, 1.0), 1.0), is_ready=node.is_ready)
+        load.is_stranded = node.is_stranded
         if node.listener is not None:
             connections, earlier = node.listener.connections, self._batches
             self._batches = {id(each): each.batches for each in connections}

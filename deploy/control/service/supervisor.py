@@ -35,6 +35,7 @@ from deploy.control.service.channel import (
     Cancel,
     Client,
     Demand,
+    Evacuate,
     Leave,
     Limits,
     Locked,
@@ -45,6 +46,7 @@ from deploy.control.service.channel import (
     NodeLoad,
     PeerSocket,
     Reload,
+    Reroute,
     Shed,
     Sleep,
     Start,
@@ -55,6 +57,7 @@ from deploy.control.service.channel import (
 )
 from deploy.control.service.child import Child
 from deploy.control.service.clusters import SYSTEM, Cluster, ClusterStore, cluster_of, peer_endpoint
+from deploy.control.service.detours import Detours
 from deploy.control.service.node_condition import NodeCondition
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.streams import Grant, GrantWanted, StreamOrders, StreamReport
@@ -210,6 +213,7 @@ class Supervisor:
         self.demanded: frozenset[str] = frozenset()
         self.accounts = store.accounts
         self._held: frozenset[str] = frozenset()
+        self._detours: Detours = {}
         self._removed: dict[str, Cluster] = {}
         self._others_stopped_at = machine.uptime_seconds()
         self._stopped_at: dict[str, float] = {}  # of the nodes that may have run after `_others_stopped_at`
@@ -263,8 +267,9 @@ class Supervisor:
         """Return the latest reports of the SQL nodes that are running, by identifier."""
         # Each heartbeat sets `kill_at`, so that also tells when the last one has arrived.
         late_at = machine.monotonic() + SILENT_SECONDS_MAX - LATE_SECONDS
+        silent = {"is_ready": False, "is_stranded": True}
         return {
-            identifier: process.load if process.kill_at > late_at else replace(process.load, is_ready=False)
+            identifier: process.load if process.kill_at > late_at else replace(process.load, **silent)
             for identifier, cluster in self._clusters.items()
             if (process := cluster.process) and process.load and process.phase != "stopping" and not process.is_paused
         }
@@ -283,6 +288,14 @@ class Supervisor:
         for identifier in self._held - self._clusters.keys():
             self._clusters[identifier] = _Cluster(identifier)
         self._changed()
+
+    def use_detours(self, detours: Detours) -> None:
+        """Have all nodes reach these hosts through others from now on, and all the rest directly."""
+        if detours != self._detours:
+            self._detours = detours
+            for cluster in self._clusters.values():
+                if cluster.process is not None and cluster.process.phase != "stopping":
+                    cluster.process.channel.send(Reroute(detours))
 
     async def hand_over_peer(self, identifier: str, peer: machine.Socket) -> None:
         """Pass another node's unread socket to a node, if that runs within `PEER_SECONDS_MAX`. This wakes nothing.
@@ -364,6 +377,8 @@ class Supervisor:
                     process = await self._wait_until_ready(cluster, deadline)
                     if self._is_suspended(identifier):
                         raise _suspended()
+                    if process.load is not None and process.load.is_stranded:  # It has woken, but in vain.
+                        raise stranded()
                     if process.channel.offer(message, client):
                         process.has_had_clients = True
                         break
@@ -380,7 +395,7 @@ class Supervisor:
             if may_know and process.demand != "none":
                 process.channel.offer(Cancel(process_id, secret))
 
-    def send(self, identifier: str, message: StreamOrders | Grant | Shed | Limits | Upload) -> None:
+    def send(self, identifier: str, message: StreamOrders | Grant | Shed | Evacuate | Limits | Upload) -> None:
         """Send a message to a node's process, if it has one. A full channel drops those that are repeated anyway."""
         if identifier in self._clusters and (process := self._clusters[identifier].process) is not None:
             if isinstance(message, StreamOrders):
@@ -683,6 +698,7 @@ class Supervisor:
             peers=tuple(peers),
             limits=self._hooks.limits(record),
             size_bytes=self.accounts.size(record.journal_key).size_bytes,
+            detours=self._detours,
         )
 
     async def _follow(self, cluster: _Cluster, process: _Process, record: Cluster) -> None:
@@ -843,6 +859,12 @@ def not_active(settings: ServiceSettings, record: Cluster | None) -> SqlError:
         f"unable to accept connection, the cluster's status is {record.status}",
         hint="Call UpdateCluster until each peer names all others." if record.status == "PENDING_SETUP" else None,
     )
+
+
+def stranded() -> SqlError:
+    """Return the error for a client of a node that cannot reach its cluster's leader."""
+    hint = "Use another host, or check the hosts with `boreal status`."
+    return _cannot_connect("this host cannot reach a quorum of the cluster", hint)
 
 
 def _suspended() -> SqlError:

@@ -28,6 +28,7 @@ class Readiness:
 
     Attributes:
         reason: Why the last probe failed, or "" if it succeeded.
+        is_refused: Whether the last probe has failed, and `forget_refusal` has not been called since it began.
     """
 
     def __init__(self, barrier: Callable[[ReadCallback], None]) -> None:
@@ -36,11 +37,16 @@ class Readiness:
         self._asking = False
         self._answered = asyncio.Event()
         self.reason = "no response yet"
+        self.is_refused = self._is_probe_outdated = False
 
     @property
     def has_majority(self) -> bool:
         """Check whether a quorum confirmed within `FRESH_SECONDS` that this node is up to date."""
         return time.monotonic() - self._confirmed < FRESH_SECONDS
+
+    def forget_refusal(self) -> None:
+        """Disregard the probes so far, because the node and its peers have been asleep."""
+        self.is_refused, self._is_probe_outdated = False, True
 
     async def joined(self, seconds_max: float) -> bool:
         """Wait for the first successful probe. Return False on timeout."""
@@ -54,12 +60,13 @@ class Readiness:
         """Probe repeatedly until canceled."""
         while True:
             if not self._asking:
-                self._asking = True
+                self._asking, self._is_probe_outdated = True, False
                 self._barrier(self._on_answer)
             await asyncio.sleep(INTERVAL_SECONDS if self._answered.is_set() else 0.05)
 
     def _on_answer(self, verdict: Verdict | None) -> None:
         self._asking = False
+        self.is_refused = verdict is not None and not self._is_probe_outdated
         if verdict is None:
             self._confirmed = time.monotonic()
             self._answered.set()

@@ -123,6 +123,7 @@ class Node:
             opens no port for clients: the service passes them (`adopt`). Its admin API is a Unix socket in
             `pg_socket_directory`.
         network: Replaces the host's network if `environment` is None.
+        route: Returns the network to use, given that of the environment with its injected faults.
         secondary: Makes this a secondary process of another node. It then has no port for clients and no admin API.
         peers: In a fleet, the endpoints of the cluster in its other regions.
 
@@ -144,6 +145,7 @@ class Node:
         *,
         hosted_as: int = 0,
         network: Network | None = None,
+        route: Callable[[Network], Network] = lambda network: network,
         secondary: Setup | None = None,
         peers: tuple[PeerEndpoint, ...] = (),
     ) -> None:
@@ -157,13 +159,9 @@ class Node:
         self._faults = (
             Faults(Path(config.consensus.faults_file), config.node.peers) if config.consensus.faults_file else None
         )
-        self._context = NodeContext(
-            config,
-            environment or _environment(self._faults, network),
-            self._fail,
-            hosted_as,
-            secondary,
-        )
+        environment = environment or _environment(self._faults, network)
+        environment = dataclasses.replace(environment, network=route(environment.network))
+        self._context = NodeContext(config, environment, self._fail, hosted_as, secondary)
         self.stopped = asyncio.Event()
         self.fatal: BaseException | None = None
         self.sql: SqlPart | None = None
@@ -534,6 +532,11 @@ class Node:
     def is_ready(self) -> bool:
         """Check whether the node does the work of its roles. One that runs SQL can then read and commit."""
         return self._is_serving and not self.waiting_for and not self._draining
+
+    @property
+    def is_stranded(self) -> bool:
+        """Check whether the node has lost its quorum. Unlike one that is only waking or busy, it refuses reads."""
+        return self.journal.readiness is not None and self.journal.readiness.is_refused and not self.has_joined
 
     @property
     def waiting_for(self) -> str:

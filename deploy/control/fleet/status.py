@@ -1,0 +1,255 @@
+"""Judges the fleet for `boreal status` and the console.
+
+Two rules hold, and the simulation checks both. The status is never clean while clients suffer, so it follows what nodes
+and links report about themselves. And it blames no healthy part: a fault is pinned on a host only if the majority sees
+it there, and a host that is cut off from the majority says only that.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Collection
+
+from deploy.control.fleet import restoration
+from deploy.control.fleet.clocks import wrong_clocks
+from deploy.control.fleet.commands import HostStatus
+from deploy.control.fleet.context import HostContext
+from deploy.control.fleet.links import Unavailable
+from deploy.control.fleet.monitor import SCRUB
+from deploy.control.fleet.placement import Capacity, drain_obstacle, plan
+from deploy.control.fleet.repair import Repair
+from deploy.control.fleet.scaling import lacks_replicas
+from deploy.control.fleet.state import MEMBERS, Host, Placement
+from deploy.control.service.clusters import SYSTEM
+from deploy.control.service.maintenance import scrub_problems
+from deploy.control.service.metering import DISK_COPIES
+from deploy.control.service.named_clusters import NAME_TAG
+from journal.channel import Kind
+
+WARNINGS = Kind[bool, list[str]]("warnings")
+DIFFERENCES = Kind[bool, list[str]]("differences")
+FULL_DISK = Kind[bool, str]("full disk")
+IS_READY = Kind[bool, bool]("is ready")
+
+CUT_OFF = (
+    "this host cannot reach a majority of the fleet, so either it is cut off or most hosts are down; ask a host "
+    "elsewhere before you change anything"
+)
+_LISTED_MAX = 3
+_UNAVAILABLE, _DEGRADED, _EXPOSED, _MOVING, _OUTDATED = _FINDINGS = (
+    "no node can commit",
+    "fewer than three voters are up",
+    "some range is not in two zones",
+    "members have yet to move",
+    "the new release has yet to run",
+)
+
+
+class StatusJudge:
+    """The status as this host reports it."""
+
+    def __init__(self, context: HostContext, repair: Repair) -> None:
+        self._state = context.state
+        self._control = context.control
+        self._links = context.links
+        self._loads = context.loads
+        self._store = context.store
+        self._repair = repair
+
+    async def survey(self) -> tuple[list[HostStatus], list[str]]:
+        """Ask the system cluster and each connected host. Return all hosts, and a sentence for each problem."""
+        state, problems = self._state, list[str]()
+        if self._has_majority:
+            try:
+                await self._control.refresh()
+            except Unavailable as error:
+                problems.append(str(error))
+        is_system_down = bool(problems)
+
+        ordered = sorted(state.hosts.values(), key=lambda host: (host.region, host.zone, host.name))
+        hosts = await asyncio.gather(*[self._ask(each, problems) for each in ordered])
+
+        # The answers may have taken long, so the states are decided together, from one set of presences.
+        has_failed_cluster = is_system_down or any(map(self._is_unavailable, state.placements.values()))
+        slow = self._slow_hosts()
+        for each in hosts:
+            self._decide_state(each, slow, has_failed_cluster=has_failed_cluster)
+        if not self._has_majority:
+            return hosts, self.problems()
+
+        heard = {each.host.region for each in hosts if each.state not in ("silent", "lost")}
+        regions = sorted({host.region for host in ordered} - heard)
+        problems += [f"region {each} is unreachable; `boreal cluster list` shows what works" for each in regions]
+        problems += [_describe(each) for each in hosts if each.state not in ("up", "full", "slow", "unknown")]
+        return hosts, problems + self.problems(names_clusters=True)
+
+    def problems(self, *, names_clusters: bool = False) -> list[str]:
+        """Return the problems that follow from the state, the presences and the loads, without asking any host."""
+        if not self._has_majority:
+            return [CUT_OFF]
+        state, links, problems = self._state, self._links, []
+
+        # Any tenant can revoke its key or exceed its memory, which must not keep the fleet from being upgraded.
+        excused = {key for each in links.present.values() for key in each.placements_where(lambda it: it.is_excused)}
+        for name, presence in links.present.items():
+            if presence.is_outdated:
+                problems.append(f"host {name} takes no clients, because it cannot store changes; its log says why")
+            if failing := sorted(presence.placements_where(lambda it: it.is_failing) - excused):
+                problems.append(f"{len(failing)} member(s) on host {name} fail, such as {failing[0]}; its log says why")
+
+        if self._repair.is_paused:
+            problems.append("repairs are paused, because a third of the hosts are silent; drain those that are lost")
+        problems += filter(None, [drain_obstacle(state, name) for name, it in state.hosts.items() if it.is_draining])
+        problems += restoration.problems(state) + wrong_clocks(links) + self._network_problems()
+        return problems + self._cluster_problems(excused, names_clusters=names_clusters)
+
+    @property
+    def _has_majority(self) -> bool:
+        """Check whether this host reaches the system cluster's quorum, or most hosts, which can then judge the rest."""
+        state, links = self._state, self._links
+        if (system := state.placements.get(SYSTEM)) is None:
+            return True
+        return links.has_quorum(system) or 2 * len(links.present.keys() & state.hosts.keys()) > len(state.hosts)
+
+    # ── hosts ──────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    async def _ask(self, host: Host, problems: list[str]) -> HostStatus:
+        """Return what a host says about itself, with the state `behind` unless it has confirmed that it is ready."""
+        links, status = self._links, HostStatus(host, "behind", self._state.node_counts[host.name])
+        try:
+            if full_disk := await links.call(host.name, FULL_DISK, True):
+                problems.append(f"host {host.name}: {full_disk}")
+                status.state = "full"
+            if await links.call(host.name, IS_READY, True) and not full_disk:
+                status.state = "up"
+            status.warnings = await links.call(host.name, WARNINGS, True)
+            problems += await links.call(host.name, DIFFERENCES, True)
+        except Unavailable:
+            status.state = "behind"
+            return status
+
+        with contextlib.suppress(Unavailable):  # release 0.2.0 does not know the request
+            status.scrub = await links.call(host.name, SCRUB, True)
+        problems += [f"host {host.name}: {each}" for each in scrub_problems(status.scrub)]
+        return status
+
+    def _decide_state(self, status: HostStatus, slow: Collection[str], *, has_failed_cluster: bool) -> None:
+        """Correct the state from `_ask` by what the other hosts know."""
+        name, present = status.host.name, self._links.present
+        if (presence := present.get(name)) is None:
+            # This host's own failure to reach one proves nothing about it.
+            if not self._has_majority or any(name in each.hears for each in present.values()):
+                status.state = "unknown"
+            else:
+                status.state = "lost" if name in self._repair.lost else "silent"
+        elif presence.is_stopping:
+            status.state = "stopping"
+        elif status.state == "behind" and not presence.has_been_ready:
+            status.state = "starting"
+        elif name in slow:
+            status.state = "slow"
+        elif status.state == "behind" and has_failed_cluster:
+            status.state = "unknown"  # No node of a cluster without a quorum is ready, however healthy its host is.
+        elif status.state == "up" and (not presence.has_space or status.node_count >= status.host.nodes_max):
+            status.state = "full"
+
+    # ── links ──────────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _bad_links(self) -> set[frozenset[str]]:
+        """Return the pairs of working hosts between which the network is slow or cut."""
+        present = {name: each for name, each in self._links.present.items() if name in self._state.hosts}
+        pairs = [(name, other) for name, each in present.items() for other in each.detours | each.poor_links]
+        pairs = [(name, other) for name, other in pairs if other in present]
+
+        # A host that has just started is still connecting.
+        heard = set().union(*(each.hears for each in present.values())) & self._state.hosts.keys()
+        started = [name for name, each in present.items() if each.has_been_ready or name == self._links.name]
+        return set(map(frozenset, pairs + [(name, other) for name in started for other in heard - present[name].hears]))
+
+    def _slow_hosts(self) -> set[str]:
+        """Return the hosts whose links to all other regions, or in a single region to all hosts, are slow."""
+        hosts, present = self._state.hosts, self._links.present
+        known = [host for name, host in hosts.items() if name in present]
+        poor = {frozenset((name, other)) for name, each in present.items() for other in each.poor_links}
+
+        def is_slow(host: Host) -> bool:
+            far = [it for it in known if it.region != host.region] or [it for it in known if it != host]
+            return len(far) > 1 and all(frozenset((host.name, each.name)) in poor for each in far)
+
+        # If that holds for most hosts, no majority is left that could say whose fault it is.
+        slow = {host.name for host in known if is_slow(host)}
+        return slow if 2 * len(slow) < len(known) else set()
+
+    def _network_problems(self) -> list[str]:
+        hosts, present, slow = self._state.hosts, self._links.present, self._slow_hosts()
+        problems = [f"host {name} is slow: the other hosts wait long for its answers" for name in sorted(slow)]
+
+        # Between regions the hosts' names would only repeat the same fault.
+        found: dict[tuple[str, ...], bool] = {}
+        for one, other in [sorted(pair) for pair in self._bad_links() if pair.isdisjoint(slow)]:
+            regions = tuple(sorted({hosts[one].region, hosts[other].region}))
+            ends = regions if len(regions) > 1 else (f"host {one}", f"host {other}")
+            has_detour = one in present and other in present[one].detours
+            found[ends] = found.get(ends, True) and has_detour
+        for ends, has_detour in sorted(found.items()):
+            remedy = "; its traffic passes through another host" if has_detour else ""
+            problems.append(f"the network between {' and '.join(ends)} is slow or cut{remedy}")
+        return problems
+
+    # ── clusters ───────────────────────────────────────────────────────────────────────────────────────────────────
+
+    def _is_unavailable(self, placement: Placement) -> bool:
+        return bool(placement.voters) and not self._loads.is_available(placement)
+
+    def _cluster_problems(self, excused: Collection[str], *, names_clusters: bool) -> list[str]:
+        """Return one sentence for each finding that applies to some cluster."""
+        state, capacity = self._state, Capacity.of(self._state, self._links)
+        releases = {host.release for host in state.hosts.values()}
+        found: dict[str, list[str]] = {each: [] for each in _FINDINGS}
+        for key, placement in state.placements.items():
+            is_judged = key == SYSTEM or (key not in excused and state.clusters[key].takes_clients)
+            if is_judged and (finding := self._finding(placement, capacity, releases)):
+                found[finding].append(key)
+
+        problems = []
+        for finding, keys in found.items():
+            if keys and not names_clusters:
+                system = ", counting its system cluster" if SYSTEM in keys else ""
+                problems.append(f"{finding} in {len(keys)} of the fleet's clusters{system}")
+            elif keys:
+                more = f" and {len(keys) - _LISTED_MAX} more" if len(keys) > _LISTED_MAX else ""
+                problems.append(f"{finding} in cluster {', '.join(map(self._label, keys[:_LISTED_MAX]))}{more}")
+        return problems
+
+    def _finding(self, placement: Placement, capacity: Capacity, releases: set[str]) -> str:
+        """Return the gravest of `_FINDINGS` that applies to a cluster, or ""."""
+        state, links = self._state, self._links
+        if self._is_unavailable(placement):
+            return _UNAVAILABLE
+
+        # One host promises no replication, even if a second one has come and gone.
+        voters_min = 0 if len(state.hosts) == state.member_count == 1 else MEMBERS
+        if sum(links.can_run(node.host, placement) for node in placement.voters) < voters_min:
+            return _DEGRADED
+        if lacks_replicas(placement, links.is_up, self._loads.of):
+            return _EXPOSED
+
+        # A standby that a host could take counts as a move, although no repair has planned it yet.
+        size_bytes = DISK_COPIES * self._store.accounts.size(placement.key).size_bytes * (placement.layout == "full")
+        planned = plan(placement, capacity, size_bytes) if placement.standby_slots else placement
+        is_draining = any(state.hosts[node.host].is_draining for node in placement.all_nodes)
+        if is_draining or any(node.state != "member" for node in planned.nodes):
+            return _MOVING
+
+        # The next upgrade must wait, or the cluster would skip a release.
+        return _OUTDATED if len(releases) == 1 and placement.release not in ("", *releases) else ""
+
+    def _label(self, key: str) -> str:
+        name = key != SYSTEM and self._state.clusters[key].tags.get(NAME_TAG)
+        return f"{key} ({name})" if name else key
+
+
+def _describe(status: HostStatus) -> str:
+    detail = ": a node on it cannot confirm that it has the latest commits" if status.state == "behind" else ""
+    return f"host {status.host.name} is {status.state}{detail}"
