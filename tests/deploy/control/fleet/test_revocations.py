@@ -176,9 +176,10 @@ def test_no_change_waits_for_the_sessions_of_a_single_node_that_gets_peers(tmp_p
         state.placements[name] = Placement(name, (founder.slot,), (founder,), last_number=1)
         store, supervisor = ClusterStore(settings), Mock(demanded=(), restart=restart)
         trust, applying = Mock(key=HostKey("host"), certificates={}), asyncio.current_task()
-        nodes = LocalNodes(
-            settings, Mock(state=state), links, Mock(spawn=tasks.spawn), store, supervisor, Mock(), trust
+        context = context_with(
+            settings=settings, state=state, links=links, tasks=tasks, store=store, supervisor=supervisor
         )
+        nodes = LocalNodes(context, Mock(), trust)
         await nodes._apply()
 
         state.placements[name] = replace(state.placements[name], slots=(founder.slot,) * 3)
