@@ -194,7 +194,7 @@ class NodeLoad(msgspec.Struct, omit_defaults=True):
         awaits_base: Its archive has no base snapshot by range, or is getting one.
     """
 
-    busy: float = 0.0
+    busy: Annotated[float, msgspec.Meta(ge=0, le=1)] = 0.0
     client_count: int = 0
     is_ready: bool = False
     active_count: int = 0

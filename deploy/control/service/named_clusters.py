@@ -40,8 +40,11 @@ MATCHES_MAX = 2
 TOKEN_SECONDS = 900
 URL_HOSTS_MAX = 3
 """How many hosts of each region a URL lists."""
-LIBPQ_TIMEOUTS = "&connect_timeout=10&tcp_user_timeout=10000&keepalives_idle=5&keepalives_interval=1"
-"""Makes a client leave a silent host after 10 s. asyncpg sends these to `frontend.wire.startup`, which drops them."""
+LIBPQ_TIMEOUTS = "&connect_timeout=10&tcp_user_timeout=4000&keepalives_idle=2&keepalives_interval=1"
+"""Makes a client leave a silent host after 4 s, and pass it again in as many when it reconnects.
+
+asyncpg sends these to `frontend.wire.startup`, which drops them.
+"""
 JDBC_TIMEOUTS = "&connectTimeout=10&tcpKeepAlive=true"
 
 Group = list[Cluster]

@@ -35,6 +35,7 @@ RECOVERY_SECONDS = 5.0
 OUTAGE_SECONDS, SLOWDOWN_SECONDS = 10.0, 20.0
 """A client suffers when it has had no commit, or only slow ones, for this long."""
 SLOW_COMMIT_SECONDS = 1.0
+TIMEOUT_SECONDS = 10.0
 BLAME_SECONDS = 30.0
 """How long after a fault the status may still name its suspects."""
 CAUSE_SECONDS = 60.0
@@ -162,7 +163,7 @@ def suffering(client: Client, since: float) -> str:
 def blamed(fleet: Fleet, status: FleetStatus) -> list[Host]:
     """Return the hosts that a status reports as faulty, by their state, their name or their region."""
     text = " ".join(status.problems)
-    down = {each.host.name for each in status.hosts if each.state in ("silent", "lost", "slow")}
+    down = {each.host.name for each in status.hosts if each.state in ("silent", "lost", "slow", "behind")}
     regions = {region for region in fleet.offices if region in text}
     return [each for each in fleet.hosts if each.name and (each.name in down or each.name in text)] + [
         fleet.hosts_in(region)[0] for region in regions if not any(map(_is_suspect, fleet.hosts_in(region)))
@@ -184,11 +185,14 @@ def check_status(fleet: Fleet, clients: Sequence[Client], host: Host) -> FleetSt
     if status.problems:
         trace(f"status at {host}: {status.problems}")
 
-    for reason in filter(None, [suffering(each, asked_at) for each in clients] if not status.problems else ()):
-        trace.problem(f"the status at {host} is clean, although {reason}")
-    starting = {each.host.name for each in status.hosts if each.state == "starting"}
-    if innocent := [each for each in blamed(fleet, status) if not _is_suspect(each) and each.name not in starting]:
+    if innocent := [each for each in blamed(fleet, status) if not _is_suspect(each)]:
         trace.problem(f"the status at {host} blames the healthy {innocent}: {status.problems}")
+
+    # A client may still be waiting for a timeout from a fault that is over.
+    if not status.problems and any(suffering(each, asked_at) for each in clients):
+        time.sleep(TIMEOUT_SECONDS)
+        for reason in filter(None, [suffering(each, asked_at) for each in clients]):
+            trace.problem(f"the status at {host} is clean, although {reason}")
     return status
 
 

@@ -12,6 +12,7 @@ import os
 import ssl
 import time
 from collections.abc import Generator, Sequence
+from functools import partialmethod
 from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
@@ -161,7 +162,8 @@ def _install_encryption() -> None:
 
 def _install_certificates() -> None:
     """Take the keys of hosts from the seed, and the dates of certificates from the virtual clock."""
-    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+    from cryptography.hazmat.primitives.asymmetric import ec
+    from cryptography.x509 import CertificateBuilder
 
     from deploy.server import certificates
 
@@ -171,7 +173,8 @@ def _install_certificates() -> None:
 
     wrap = ssl.SSLContext.wrap_bio
     type.__setattr__(ssl.SSLContext, "wrap_bio", wrap_bio)
-    type.__setattr__(Ed25519PrivateKey, "generate", lambda: Ed25519PrivateKey.from_private_bytes(os.urandom(32)))
+    type.__setattr__(CertificateBuilder, "sign", partialmethod(CertificateBuilder.sign, ecdsa_deterministic=True))
+    vars(ec)["generate_private_key"] = lambda curve: ec.derive_private_key(int.from_bytes(os.urandom(31)) + 1, curve)
     clock = SimpleNamespace(now=lambda zone: datetime.datetime.fromtimestamp(time.time(), zone))
     vars(certificates)["datetime"] = SimpleNamespace(**vars(datetime) | {"datetime": clock})
 
