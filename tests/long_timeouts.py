@@ -19,6 +19,7 @@ TIMEOUTS = {
     "frontend.services.locks.cluster_manager": {"REPORT_SECONDS_MAX": 3600.0},
     "journal.channel": {"SILENT_SECONDS": 3600.0},
     "journal.raft.disks": {"SLOW_SECONDS": 3600.0},  # A leadership transfer can fail a large transaction.
+    "journal.raft.links": {"MARGIN_SECONDS": 3600.0, "LIMIT_SECONDS_MAX": 3600.0},
 }
 
 if __name__ == "__main__":

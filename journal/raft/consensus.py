@@ -35,7 +35,8 @@ start with a pysyncobj version that has renamed any of them. The overrides and t
 | __sendNextNodeIdx             | a follower with a conflicting log backs up by a whole term (§5.3), not one entry    |
 | __connectedToAnyone           | called exactly when an election is due: runs the pre-vote and checks eligibility    |
 | __onMessageReceived           | fast path for entries that extend the log (`_follow`); pre-votes; `stale_term`;     |
-|                               | counts each vote once; records state for closed timestamps and fast commit          |
+|                               | counts each vote once; records state for closed timestamps and fast commit;         |
+|                               | an acknowledgment does not make the leader repeat the entries in flight             |
 | __onNodeConnected             | resets the replication state of a peer that reconnects                              |
 | __onBecomeLeader              | clears in-flight accounting; records the term's first index                         |
 | __tryLogCompaction            | does nothing: the replica compacts the log                                          |
@@ -87,10 +88,12 @@ logger = logging.getLogger(__name__)
 
 LEASE_SHARE = 0.8
 """Lease duration as a fraction of the minimum election timeout. Tolerates 20% drift between clocks."""
+CAUGHT_UP_LAG_ENTRIES = 1000
 
 _FOLLOWER, _LEADER = 0, 2
 """Values of pysyncobj's `_RAFT_STATE`."""
-_CAUGHT_UP_LAG_ENTRIES = 1000
+_RESIGNED_TIMEOUTS = 4
+"""For how many election timeouts a leader that has resigned is no candidate. A witness needs two to become one."""
 _LONG_AGO = -1e9
 """The monotonic time of an acknowledgment that has never arrived."""
 _PRIVATE = (
@@ -488,7 +491,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
 
         # A match index of 0 is unknown. It would count as close enough while the log is short.
         matched = self.matched_index(name)
-        return is_recent and matched > 0 and matched >= self._log.last_index - _CAUGHT_UP_LAG_ENTRIES
+        return is_recent and matched > 0 and matched >= self._log.last_index - CAUGHT_UP_LAG_ENTRIES
 
     def lease_end(self) -> float:
         """Return the monotonic time, in seconds, at which the leader lease expires."""
@@ -643,6 +646,11 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
             # This makes pysyncobj's next election skip the pre-vote, with forced vote requests.
             self._SyncObj__transferInProgress = True
             self._SyncObj__raftElectionDeadline = 0.0
+
+    def resign(self) -> None:
+        """Step down, and leave the other voters time to notice that and to elect one of them."""
+        self.step_down()
+        self._SyncObj__raftElectionDeadline = self._clock.monotonic() + _RESIGNED_TIMEOUTS * self.timing.election_max
 
     # ---- elections --------------------------------------------------------------------------------------------------
 
@@ -853,11 +861,19 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
                 # This voter may be the only one that received the previous leader's last closed timestamp.
                 self.closed(self._log.last_index, message.get("closed", 0))
                 super()._SyncObj__onMessageReceived(node, message)
+        elif kind == "next_node_idx" and self.is_leader:
+            # After an acknowledgment, pysyncobj continues with the next entry. That would send all later entries in
+            # flight again, and so multiply the traffic by their number.
+            next_index = self._SyncObj__raftNextIndex
+            unsent_index = next_index.get(node, 0)
+            super()._SyncObj__onMessageReceived(node, message)
+            if not message["reset"] and unsent_index > next_index.get(node, 0):
+                next_index[node] = unsent_index
+
+            # pysyncobj has updated the peer's indexes, from which the bytes in flight follow.
+            self.replication.acknowledged(node, bool(message["reset"]))
         else:
             super()._SyncObj__onMessageReceived(node, message)
-            if kind == "next_node_idx" and self.is_leader:
-                # pysyncobj has updated the peer's indexes, from which the bytes in flight follow.
-                self.replication.acknowledged(node, bool(message["reset"]))
 
     def _follow(self, node: Node, message: Message) -> bool:
         """Handle an AppendEntries from the current leader that extends this log, as pysyncobj would.

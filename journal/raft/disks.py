@@ -1,8 +1,8 @@
 """Tracks each member's fsync latency to detect slow disks. Members report it in their `ClockAnswer` messages.
 
 A commit waits for the leader's disk and for the disks of a majority. One slow disk therefore affects only the clients
-of its own node, unless that node is the leader. In that case `journal.raft.leadership_transfer` moves the leadership to
-another member.
+of its own node, unless that node leads or holds a read lease. `journal.raft.slowness` decides from these latencies
+which members are slow.
 """
 
 from __future__ import annotations

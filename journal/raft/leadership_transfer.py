@@ -1,4 +1,4 @@
-"""Leadership transfer (Raft dissertation §3.10): on drain, to the preferred leader, off a witness or a slow disk.
+"""Leadership transfer (Raft dissertation §3.10): on drain, to the preferred leader, off a witness or a slow member.
 
     pause ordering ─▶ successor has the whole log ─▶ give up the lease, send timeout_now ─▶ stepped down: done
                          └─ timeout: abort and resume ordering, in a new term with a lease
@@ -6,10 +6,10 @@
 Proposals that queue up in the meantime are forwarded once the successor leads (`journal.proposals.queue`), so a planned
 transfer fails no transaction.
 
-**A slow disk** on the leader delays every commit in the cluster, because the driver does not tick while an fsync is in
-flight (`journal.runtime.driver`). The leader therefore transfers once another full member's disk has been clearly
-faster during `_SLOWER_SECONDS` of writing. If all disks are slow, there is no transfer. The preferred leader does not
-get the leadership back until its disk has been healthy for `_RECOVERED_SECONDS`.
+**A slow leader** (`journal.raft.slowness`) delays every commit in the cluster. That includes one with a slow disk,
+because the driver does not tick while an fsync is in flight (`journal.runtime.driver`). It transfers to a full member
+that reaches a majority without delay, and resigns if even the transfer is too slow. A delayed member, even the
+preferred leader, gets the leadership only from a leader that must leave and has no other choice.
 
 **A full disk** makes the leader transfer to a full member that has room, and keeps the leadership away from a member
 (`journal.raft.free_space`).
@@ -32,10 +32,11 @@ import logging
 from collections.abc import Callable
 
 from journal.event import Outcome, Verdict
-from journal.raft.consensus import Consensus
+from journal.raft.consensus import CAUGHT_UP_LAG_ENTRIES, Consensus
 from journal.raft.disks import FsyncLatencies
 from journal.raft.free_space import FreeSpace
 from journal.raft.membership import Membership
+from journal.raft.slowness import Slowness
 
 logger = logging.getLogger(__name__)
 
@@ -46,8 +47,6 @@ _RETRY_SECONDS = 10.0
 """The minimum interval between automatic transfers. Ordering pauses during each attempt."""
 _TENURE_SECONDS_MIN = 2.0
 """How long a full member leads before it considers an automatic transfer."""
-_SLOWER_SECONDS = 3.0
-_RECOVERED_SECONDS = 30.0
 _LARGE_SECONDS_MAX = 60.0
 
 
@@ -68,6 +67,7 @@ class Transfer:
         consensus: Consensus,
         membership: Membership,
         disks: FsyncLatencies,
+        slowness: Slowness,
         space: FreeSpace,
         *,
         own: str,
@@ -79,6 +79,7 @@ class Transfer:
         self._consensus = consensus
         self._membership = membership
         self._disks = disks
+        self._slowness = slowness
         self._space = space
         self._own = own
         self._preferred = preferred
@@ -91,9 +92,6 @@ class Transfer:
         self._callback: TransferCallback | None = None
         self._led_since = 0.0  # 0 if this node does not lead
         self._tried_at = -1e9
-        self._slower_since = 0.0
-        """Time since which another member's disk has been clearly faster; 0 if it is not."""
-        self._preferred_slow_at = -1e9
         self.holding = False
         self.has_wrong_clock: Callable[[str], bool] = lambda name: False
 
@@ -126,8 +124,12 @@ class Transfer:
             self._end(None)
         elif self._loop.time() > self._deadline:
             self._end(Verdict(Outcome.NOT_LEADER, reason=f"{self._target} did not take over within {self._timeout} s"))
-            # The lease cannot return in this term, because the successor may still start its election.
-            self._consensus.renew()
+            if self._quicker_member():
+                # The links are too slow even for a transfer. The others can elect a leader without them.
+                self._consensus.resign()
+            else:
+                # The lease cannot return in this term, because the successor may still start its election.
+                self._consensus.renew()
         elif not self._asked:
             # This fails, and is tried again, until the successor has the whole log and no read lease is left.
             self._asked = self._consensus.transfer_leadership(self._target)
@@ -135,57 +137,49 @@ class Transfer:
     def on_timer(self, quieter: str = "") -> None:
         """Start an automatic leadership transfer if another voter that has caught up should lead instead.
 
-        That is the case if this leader is a witness, has a wrong clock or a full or much slower disk, or is not the
+        That is the case if this leader is a witness, is slow, has a wrong clock or a full disk, or is not the
         configured preferred leader, or if there is a `quieter` voter. Attempts are rate-limited.
         """
         now = self._loop.time()
         if not self._consensus.is_leader:
-            self._led_since = self._slower_since = self._waits_since = 0.0
+            self._led_since = self._waits_since = 0.0
             return
 
-        # The disks are compared on every call, because a disk must be slower without interruption.
-        self._led_since = self._led_since or now
-        quicker = self._compare_disks(now)
-
         # A new leader first collects its peers' reports. A witness serves no clients, so it leaves without delay.
+        self._led_since = self._led_since or now
         is_settled = self._consensus.is_witness or now - self._led_since > _TENURE_SECONDS_MIN
         if self.holding or not is_settled or now - self._tried_at < _RETRY_SECONDS:
             return
 
-        wanted, quicker = self._choose_successor(now, quicker, quieter)
+        wanted = self._choose_successor(quieter)
         if not (wanted and self._has_large()):
             self._waits_since = 0.0  # A wait that ends without a transfer must not shorten the next one.
 
         # Ordering pauses until the successor has the whole log, so it must be nearly there.
         if wanted and self._is_caught_up(wanted) and not self._reason_against(wanted) and not self._waits(now):
             self._tried_at = now
-            if quicker:
-                logger.warning(
-                    "fsync takes %.0f ms on this host and delays every commit; transferring leadership to %s (%.0f ms)",
-                    1000 * (self._disks.seconds(self._own) or 0.0),
-                    quicker,
-                    1000 * (self._disks.seconds(quicker) or 0.0),
-                )
+            if self._slowness.should_hand_over:
+                logger.warning("this member is slow and delays every commit; transferring leadership to %s", wanted)
             self.begin(wanted, None)
 
-    def _choose_successor(self, now: float, quicker: str, quieter: str) -> tuple[str, str]:
-        """Return the member that should lead instead, or "", and `quicker` unless it has been ruled out."""
-        # A faster disk comes first, then the operator's preference. The quieter region counts only without either.
-        prefers = self._preferred != self._own and now - self._preferred_slow_at > _RECOVERED_SECONDS
-        wanted = quicker or (self._preferred if prefers else "")
+    def _choose_successor(self, quieter: str) -> str:
+        """Return the member that should lead instead, or ""."""
+        # A slow leader's replacement comes first, then the operator's preference. The quieter region counts only
+        # without either.
+        wanted = self._quicker_member() or (self._preferred if self._preferred != self._own else "")
         if not (wanted or self._preferred or self._disks.is_slow(quieter)):
             wanted = quieter
 
         # Such a member would only hand the leadership on again.
-        if self._space.is_full(wanted) or self.has_wrong_clock(wanted):
-            wanted = quicker = ""
+        is_slow = wanted in self._slowness.delayed or self._has_slower_disk(wanted)
+        if is_slow or self._space.is_full(wanted) or self.has_wrong_clock(wanted):
+            wanted = ""
 
         # A leader with a wrong clock or a full disk leaves even if no member is wanted, but only for a better one.
         if self.has_wrong_clock(self._own) and not self._is_caught_up(wanted):
             successor = self._best_successor()
             is_unfit = self._is_witness(successor) or self._space.is_full(successor) or self.has_wrong_clock(successor)
             wanted = "" if is_unfit else successor
-            quicker = ""
         if self._space.is_full(self._own) and not wanted:
             successor = self._best_successor()
             wanted = "" if self._is_witness(successor) or self._space.is_full(successor) else successor
@@ -193,7 +187,7 @@ class Transfer:
         # A witness leaves for any member that can take over.
         if self._consensus.is_witness and not self._is_caught_up(wanted):
             wanted = self._best_successor()
-        return wanted, quicker
+        return wanted
 
     def _waits(self, now: float) -> bool:
         """Check whether an automatic transfer should keep waiting for large transactions."""
@@ -201,26 +195,21 @@ class Transfer:
         self._waits_since = (self._waits_since or now) if may_wait else 0.0
         return self._waits_since > 0 and now - self._waits_since < _LARGE_SECONDS_MAX
 
-    def _compare_disks(self, now: float) -> str:
-        """Return the member that should lead because this node's disk has been slower for long enough, or ""."""
-        disks, own = self._disks, self._own
-        # This keeps the leadership from returning to the preferred leader while its disk is slow.
-        if disks.is_slower(self._preferred, than=own):
-            self._preferred_slow_at = now
-
-        # An idle node's latency is stale, and delays no commit.
-        if disks.own_is_idle() or not disks.is_slow(own):
-            self._slower_since = 0.0
+    def _quicker_member(self) -> str:
+        """Return the member that should lead because this one is slow, or ""."""
+        if not self._slowness.should_hand_over:
             return ""
 
-        # A witness would hand the leadership back, and an equally slow disk gains nothing.
+        # A witness would hand the leadership back, and an equally slow member gains nothing.
         successor = self._best_successor()
-        if self._is_witness(successor) or not disks.is_slower(own, than=successor):
-            self._slower_since = 0.0
-            return ""
+        return successor if self._slowness.could_lead(successor) and not self._is_witness(successor) else ""
 
-        self._slower_since = self._slower_since or now
-        return successor if now - self._slower_since >= _SLOWER_SECONDS else ""
+    def _has_slower_disk(self, name: str) -> bool:
+        """Check whether a member's disk is clearly slower than this leader's, unless the leader itself is slow.
+
+        That member may not count as slow yet, or may run release 0.2.0, which does not judge itself.
+        """
+        return self._disks.is_slower(name, than=self._own) and not self._slowness.should_hand_over
 
     def _end(self, result: Verdict | None) -> None:
         # Reset the state first, because the callback may begin another transfer.
@@ -243,21 +232,29 @@ class Transfer:
 
     def _is_caught_up(self, name: str) -> bool:
         """Check whether a member is responsive and caught up, so that it could take over quickly."""
-        return bool(name) and self._consensus.is_caught_up(name)
+        consensus = self._consensus
+        if not self._slowness.should_hand_over:
+            return bool(name) and consensus.is_caught_up(name)
+
+        # To a slow leader, all members seem to lag, because their acknowledgments are late. So is the commit index.
+        lag_count = consensus.committed_index - consensus.matched_index(name)
+        is_close = consensus.matched_index(name) > 0 and lag_count <= CAUGHT_UP_LAG_ENTRIES
+        return consensus.is_caught_up(name) or (is_close and self._slowness.could_lead(name))
 
     def _best_successor(self) -> str:
         """Return the name of the best voter to take over, or "" if there is no other voter.
 
-        The criteria, in order: not a witness, caught up, no full disk, no wrong clock, no slow disk, highest match
-        index.
+        The criteria, in order: not a witness, caught up, no full disk, no wrong clock, not delayed, no slow disk,
+        highest match index.
         """
         configuration = self._membership.configuration
         candidates = [
             (
                 not member.witness,
-                self._consensus.is_caught_up(member.name),
+                self._is_caught_up(member.name),
                 not self._space.is_full(member.name),
                 not self.has_wrong_clock(member.name),
+                member.name not in self._slowness.delayed,
                 not self._disks.is_slow(member.name),
                 self._consensus.matched_index(member.name),
                 member.name,

@@ -6,6 +6,8 @@ no state that a crash could undo, so they are sent immediately and handled on ar
 
 from __future__ import annotations
 
+import enum
+
 import msgspec
 
 from journal.event import ChainEnd
@@ -118,8 +120,45 @@ class ClockQuestion(msgspec.Struct, array_like=True, tag=7):
     number: int
 
 
+class LinkState(enum.IntEnum):
+    """What a member has found out about its link to a peer (`journal.raft.links`). A greater value is worse."""
+
+    NORMAL = 0
+    DOUBTFUL = 1
+    """The latest round trip was late, or several recent ones were. The link may be about to turn out slow."""
+    SILENT = 2
+    """The peer has stopped answering."""
+    SLOW = 3
+
+
+class LinkReport(msgspec.Struct, array_like=True, frozen=True):
+    """The state of a link, with the mean of its last few round trips and its usual round trip."""
+
+    state: LinkState
+    recent_seconds: float
+    usual_seconds: float
+
+
+class Health(msgspec.Struct, array_like=True, frozen=True):
+    """A member's judgment of its own links and disk, and its load (`journal.raft.slowness`).
+
+    Attributes:
+        links: Its measured links, by the name of the peer.
+        has_slow_disk: Whether its disk counts as slow.
+        stall_seconds: The longest recent delay of its event loop.
+        running_seconds: The time since its process started.
+        received_bytes: How much that process has received from the member to which it reports.
+    """
+
+    links: dict[str, LinkReport]
+    has_slow_disk: bool
+    stall_seconds: float
+    running_seconds: float
+    received_bytes: int
+
+
 class ClockAnswer(msgspec.Struct, array_like=True, tag=8):
-    """The reply to a `ClockQuestion`. It also carries the state of the disk, which is needed once a second too.
+    """The reply to a `ClockQuestion`. It also carries the member's health, which is needed once a second too.
 
     Attributes:
         number: The number of the request.
@@ -128,6 +167,7 @@ class ClockAnswer(msgspec.Struct, array_like=True, tag=8):
         disk_us: The fsync latency of the Raft log; -1 if unknown.
         room_bytes: The free disk space beyond the reserve (`journal.raft.free_space`).
         trusted_us: The trusted time as of `wall_us` (`journal.trusted_time`); 0 if it is not confirmed.
+        health: None from release 0.2.0.
     """
 
     number: int
@@ -136,6 +176,7 @@ class ClockAnswer(msgspec.Struct, array_like=True, tag=8):
     disk_us: int = -1
     room_bytes: int = UNLIMITED
     trusted_us: int = 0
+    health: Health | None = None
 
 
 class Note(msgspec.Struct, array_like=True, tag=9):

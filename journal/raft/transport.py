@@ -383,6 +383,8 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         """Per peer, the monotonic send time in seconds of the newest heartbeat that it has acknowledged."""
         self.extensions: dict[str, float] = {}
         """Per peer, the extension of its election timeout in that acknowledgment (`journal.raft.timeouts`)."""
+        self.received_bytes: dict[str, int] = {}
+        """Per peer, the total size of the frames that it has sent to this process."""
 
     def attach(
         self,
@@ -737,6 +739,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
             name = hello.name
             older, self._inbound_of[name] = self._inbound_of.get(name), writer
             self._hellos[name] = hello
+            self.received_bytes.setdefault(name, 0)
             if older is not None:
                 older.close()
             self._begin_sending(name)
@@ -786,6 +789,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         # directory that no longer counts.
         if self._inbound_of.get(name) is not writer:
             raise ConnectionAbortedError("the connection has been superseded")
+        self.received_bytes[name] += len(frame)
 
         # A side message does not depend on the disk, so it need not wait for the driver.
         if frame[:1] == _SIDE_FRAME:

@@ -17,7 +17,8 @@ without an error bound is neither trusted nor used as evidence.
 **Purpose.** Strong reads do not depend on the time of day, but commit timestamps do, and with them AS OF reads and
 retention. The samples therefore decide the trusted time (`reading`, `journal.trusted_time`), which needs no error
 bounds but has a coarse tolerance. Within it, a leader that distrusts its clock publishes no closed timestamps
-(`may_close_timestamps`), and the operator is warned. The probes also measure the round trips (`journal.raft.timeouts`).
+(`may_close_timestamps`), and the operator is warned. The probes also measure the round trips (`journal.raft.timeouts`,
+`journal.raft.links`).
 
 **Limitations.** The resolution is half a round trip: between regions 60 ms apart, an error below 30 ms may go
 undetected unless a closer member sees it. The error bounds come from the operator or the kernel. Skew within them is
@@ -33,7 +34,7 @@ from typing import NamedTuple
 
 from journal.environment import ClockErrorSource, WallClock
 from journal.raft.free_space import UNLIMITED
-from journal.raft.messages import ClockAnswer, ClockQuestion, SideMessage
+from journal.raft.messages import ClockAnswer, ClockQuestion, Health, SideMessage
 from journal.trusted_time import Reading, read_offset
 
 logger = logging.getLogger(__name__)
@@ -98,6 +99,9 @@ class ClockSkewMonitor:
         error: Provides that clock's self-reported error bound.
         post: Sends a message to a peer; returns False if that is not possible now.
         peers: Returns the names of the other members.
+
+    Attributes:
+        on_asked: Called with the peer's name and the number of each probe that is due, even if it cannot be sent.
     """
 
     def __init__(
@@ -111,6 +115,7 @@ class ClockSkewMonitor:
         self._error = error
         self._post = post
         self._peers = peers
+        self.on_asked: Callable[[str, int], None] = lambda name, number: None
         self._round_trips: dict[str, deque[float]] = {}
         self._number = 0
         self._asked: dict[str, _Asked] = {}
@@ -186,6 +191,7 @@ class ClockSkewMonitor:
             asked = self._asked.get(name)
             if asked is None or now - asked.monotonic >= PROBE_SECONDS:
                 self._number += 1
+                self.on_asked(name, self._number)
                 if self._post(name, ClockQuestion(self._number)):
                     self._asked[name] = _Asked(self._number, self._clock.monotonic())
         self.judge()
@@ -197,12 +203,13 @@ class ClockSkewMonitor:
         disk_us: int = _UNKNOWN,
         room_bytes: int = UNLIMITED,
         trusted_us: int = 0,
+        health: Health | None = None,
     ) -> None:
-        """Reply to a peer's clock probe. The reply also carries the state of the disk (see `ClockAnswer`)."""
+        """Reply to a peer's clock probe. The reply also carries this member's health (see `ClockAnswer`)."""
         wall_us = self._clock.wall_us()
         bound_us = self._error.error_us()
         error_us = _UNKNOWN if bound_us is None else bound_us
-        self._post(name, ClockAnswer(question.number, wall_us, error_us, disk_us, room_bytes, trusted_us))
+        self._post(name, ClockAnswer(question.number, wall_us, error_us, disk_us, room_bytes, trusted_us, health))
 
     def on_reply(self, name: str, answer: ClockAnswer) -> None:
         """Record the clock sample from a peer's reply, unless the stored sample is still more accurate."""

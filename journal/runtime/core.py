@@ -15,6 +15,7 @@ from journal.raft.consensus import Consensus
 from journal.raft.forwarding import Forwarder
 from journal.raft.leadership_transfer import Transfer
 from journal.raft.membership import Membership
+from journal.raft.slowness import Slowness
 from journal.raft.transport import PeerTransport
 from journal.reads.clock_skew import ClockSkewMonitor
 from journal.runtime.lifecycle import Lifetime
@@ -36,6 +37,7 @@ class Core:
     transport: PeerTransport
     consensus: Consensus
     membership: Membership
+    slowness: Slowness
     transfer: Transfer
     forwarder: Forwarder
     queue: ProposalQueue

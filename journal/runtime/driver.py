@@ -98,6 +98,7 @@ class Driver:
         self._consensus = core.consensus
         self._membership = core.membership
         self._notification = notification
+        self._slowness = core.slowness
         self._transfer = core.transfer
         self._forwarder = core.forwarder
         self._queue = core.queue
@@ -161,6 +162,7 @@ class Driver:
         self._queue.on_timer(horizon)
         self._reads.clock_watch.on_timer()
         self._timekeeper.judge()
+        self._slowness.on_timer()
         self._reads.barriers.on_timer()
 
         # Forwarding, read leases and leadership transfers all need a peer.

@@ -50,6 +50,7 @@ class ReadLeases:
         self._log = core.log
         self._transport = core.transport
         self._consensus = core.consensus
+        self._slowness = core.slowness
         self._transfer = core.transfer
         self._wake = core.wake
         self.is_fit: Callable[[], bool] = lambda: True
@@ -133,8 +134,8 @@ class ReadLeases:
         if name in consensus.holders and request.number < self._granted[name].number:
             return  # A newer request came first, and a return with this number must not end its lease.
 
-        # Commits will wait for the holder, so one that lags would stall the cluster.
-        if name in consensus.voters and consensus.is_caught_up(name):
+        # Commits will wait for the holder, so one that lags or is slow would delay the whole cluster.
+        if name in consensus.voters and consensus.is_caught_up(name) and name not in self._slowness.delayed:
             self._granted = {each: self._granted[each] for each in consensus.holders}  # drops expired leases
             self._granted[name] = request
             self._recalled.discard(name)

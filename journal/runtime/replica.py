@@ -73,6 +73,7 @@ from journal.raft.messages import (
     Refusal,
     SideMessage,
 )
+from journal.raft.slowness import Slowness
 from journal.raft.transport import PeerTransport
 from journal.reads.clock_skew import ClockSkewMonitor
 from journal.runtime.applier import Applier
@@ -87,12 +88,16 @@ from journal.runtime.proposer import Proposer
 from journal.runtime.reads import Reads
 from journal.runtime.recovery import Recovered, load_fragment, recover, save_checkpoint
 from journal.runtime.repair import ArchivedEvents, Repair
-from journal.runtime.report import ClusterStatus, MemberStatus, role_of
+from journal.runtime.report import ClusterStatus, MemberStatus, SlowLink, role_of
 from journal.runtime.timekeeper import Timekeeper
 from journal.settings import ReplicaSettings as ReplicaSettings
 from journal.trusted_time import TOLERANCE_US
 
 logger = logging.getLogger(__name__)
+
+
+def _ms(seconds: float) -> float:
+    return round(seconds * 1000, 1)
 
 
 class Replica:
@@ -115,6 +120,7 @@ class Replica:
         log, events: The Raft log and the event log.
         machine: The state machine, which adjudicates proposals and publishes events.
         transport, consensus, membership, notification, disks, transfer, forwarder: The Raft layer (`journal.raft`).
+        slowness: Which members and links are slow (`journal.raft.slowness`).
         queue, applier, reads, members, histories, proposer, keeper, feeds, repair, timekeeper, driver: See the table.
         propose, submit, propose_large, begin_large: Shortcuts to the methods of `proposer`.
     """
@@ -237,12 +243,14 @@ class Replica:
         self.notification = CommitNotification(loop, self.consensus.replication, self._announce)
         driver = self.driver
         self.disks = FsyncLatencies(loop, settings.name, lambda: driver.disk_seconds, lambda: driver.disk_is_idle)
+        self.slowness = Slowness(settings.name, environment.clock.monotonic, self.transport, self.consensus, self.disks)
         self.space.voters = lambda: self.membership.configuration.voters
         self.transfer = Transfer(
             loop,
             self.consensus,
             self.membership,
             self.disks,
+            self.slowness,
             self.space,
             own=settings.name,
             preferred=settings.leader_preferred,
@@ -294,6 +302,7 @@ class Replica:
             transport,
             consensus,
             membership,
+            self.slowness,
             transfer,
             forwarder,
             queue,
@@ -360,13 +369,13 @@ class Replica:
         applier.start_fsync = self.keeper.start_fsync
 
         # A member's own health decides whether it may hold a read lease, or lead.
+        self.reads.clock_watch.on_asked = self.slowness.on_asked
         self.reads.leases.is_fit = self._stores_promptly
         self.transfer.has_wrong_clock = self.timekeeper.should_not_lead
 
     def _stores_promptly(self) -> bool:
-        """Check whether this member stores entries about as fast as the leader, so that commits may wait for it."""
-        is_slow = not self.driver.disk_is_idle and self.disks.is_slower(self.name, than=self.leader_name or "")
-        return not (is_slow or self.applier.is_suspended or self.transport.is_paused)
+        """Check whether this member stores entries without delay, so that commits may wait for it."""
+        return not (self.name in self.slowness.delayed or self.applier.is_suspended or self.transport.is_paused)
 
     def _id_limit(self) -> int:
         """Return the latest timestamp (µs) for a transaction id. A host clock within the tolerance is not held back."""
@@ -558,6 +567,10 @@ class Replica:
         if self.is_leader and not self.membership.is_alone:
             lease_ms = max(0.0, round((consensus.lease_end() - clock.monotonic()) * 1000, 1))
 
+        slow_links = [
+            SlowLink(ends=ends, round_trip_ms=_ms(link.recent_seconds), usual_round_trip_ms=_ms(link.usual_seconds))
+            for ends, link in sorted(self.slowness.links.items())
+        ]
         return ClusterStatus(
             cluster=self.settings.cluster,
             leader=consensus.leader_name,
@@ -575,6 +588,7 @@ class Replica:
             read_path=None,
             members=[self._member_status(member) for member in self.membership.configuration.members],
             clock_distrusted=reads.clock_watch.distrusted,
+            slow_links=slow_links,
         )
 
     def _member_status(self, member: Member) -> MemberStatus:
@@ -585,6 +599,7 @@ class Replica:
         behind = 0 if is_self else self.log.last_index - self.consensus.matched_index(name)
         heard = transport.acknowledged.get(name) if self.is_leader and not is_self else None
         offset, disk_seconds = self.reads.clock_watch.offset(name), self.disks.seconds(name)
+        majority_seconds = self.slowness.majority_seconds(name)
         return MemberStatus(
             name=name,
             host=member.host,
@@ -597,12 +612,16 @@ class Replica:
             heard_ms_ago=None if heard is None else round((self.environment.clock.monotonic() - heard) * 1000, 1),
             clock_offset_us=offset.offset_us if offset else None,
             clock_offset_error_us=offset.error_us if offset else None,
-            disk_ms=None if disk_seconds is None else round(disk_seconds * 1000, 1),
+            disk_ms=None if disk_seconds is None else _ms(disk_seconds),
             region=transport.region if is_self else transport.region_of(name),
             is_disk_full=self.space.is_full(name),
             runs_sql=transport.runs_sql if is_self else transport.runs_sql_at(name),
             differs=self.histories.differs(name),
             clock_ahead_us=self.timekeeper.ahead_us(name),
+            is_slow=name in self.slowness.members,
+            is_delayed=name in self.slowness.delayed,
+            round_trip_ms=_ms(majority_seconds[0]) if majority_seconds else None,
+            usual_round_trip_ms=_ms(majority_seconds[1]) if majority_seconds else None,
         )
 
     # ---- non-Raft messages ------------------------------------------------------------------------------------------
@@ -656,15 +675,17 @@ class Replica:
         elif isinstance(message, LeaseReturn):
             self.reads.leases.on_return(name, message)
         elif isinstance(message, ClockQuestion):
-            # The regular clock probes also carry the state of each member's disk.
+            # The regular clock probes also carry the state of each member's disk and links.
             disk_us, room_bytes = self.disks.report_us(), self.space.measure()
-            self.reads.clock_watch.on_probe(name, message, disk_us, room_bytes, self.clock.confirmed_us())
+            trusted_us, health = self.clock.confirmed_us(), self.slowness.health(name)
+            self.reads.clock_watch.on_probe(name, message, disk_us, room_bytes, trusted_us, health)
         elif isinstance(message, ClockAnswer):
             self.reads.clock_watch.on_reply(name, message)
             if not self.clock.is_set:  # A new leader orders nothing until then, so it must not wait for the timer.
                 self.timekeeper.judge()
             self.members.on_round_trip()
             self.disks.record(name, message.disk_us)
+            self.slowness.on_answer(name, message.number, message.health)
             self.space.record(name, message.room_bytes)
         elif isinstance(message, History):
             self.histories.on_history(name, message)

@@ -22,6 +22,10 @@ class MemberStatus(msgspec.Struct, kw_only=True):
         runs_sql: Whether the member is known to have the tables and to serve SQL.
         differs: Whether the member and the reporting node have committed different transactions.
         clock_ahead_us: How far the member's clock is ahead of trusted time, or behind if negative. 0 if it agrees.
+        is_slow: Whether the member's disk or network is much slower than a majority's (`journal.raft.slowness`).
+        is_delayed: Whether the member is slow, or has a slow link to the leader. It then holds no read lease.
+        round_trip_ms, usual_round_trip_ms: The recent and the usual round trip from the member to its nearest majority.
+            None if unknown.
     """
 
     name: str
@@ -41,6 +45,18 @@ class MemberStatus(msgspec.Struct, kw_only=True):
     runs_sql: bool = False
     differs: bool = False
     clock_ahead_us: int = 0
+    is_slow: bool = False
+    is_delayed: bool = False
+    round_trip_ms: float | None = None
+    usual_round_trip_ms: float | None = None
+
+
+class SlowLink(msgspec.Struct, kw_only=True):
+    """A slow or unstable link between the two members `ends`, with its recent and its usual round trip."""
+
+    ends: tuple[str, str]
+    round_trip_ms: float
+    usual_round_trip_ms: float
 
 
 class ClusterStatus(msgspec.Struct, kw_only=True):
@@ -56,6 +72,7 @@ class ClusterStatus(msgspec.Struct, kw_only=True):
         clock_trusted: Whether the other members' clocks confirm that bound.
         clock_distrusted: Whether comparison with the other members showed this node's clock to be wrong. A clock that
             has not been compared is neither trusted nor distrusted.
+        slow_links: The slow links between any two members, as their ends have reported them.
     """
 
     cluster: str
@@ -74,6 +91,7 @@ class ClusterStatus(msgspec.Struct, kw_only=True):
     read_path: str | None
     members: list[MemberStatus]
     clock_distrusted: bool = False
+    slow_links: list[SlowLink] = []
 
 
 def role_of(member: Member, leader: str | None) -> str:

@@ -16,6 +16,7 @@ from random import Random
 
 from journal.proposals.transaction_status import CLOCKS_APART_US_MAX
 from tests.journal.simulated import Loss
+from tests.simulation import link_faults
 from tests.simulation.cluster import Cluster, SimulatedNode
 from tests.simulation.damage import damage_disk
 from tests.simulation.leadership import ambush, return_of_the_leader, sleep, transfer
@@ -23,6 +24,16 @@ from tests.simulation.members import Operator, grow, move_vote, replace
 
 Undo = Callable[[], None]
 Faults = dict[str, tuple[int, Callable[["Nemesis", Cluster], bool]]]
+
+
+DEGRADATIONS = {
+    "delay": link_faults.delay(0.2),
+    "growing delay": link_faults.stages(*[(link_faults.delay(0.1 * step), 0.5) for step in range(1, 8)]),
+    "loss": link_faults.loss(0.1),
+    "low bandwidth": link_faults.bandwidth(20_000),
+    "flapping": link_faults.flapping(0.25, 0.2),
+    "flapping with resets": link_faults.flapping(1.0, 1.0, resets=True),
+}
 
 
 class Nemesis:
@@ -237,6 +248,18 @@ class Nemesis:
         self.last(self.seconds(), normal)
         return True
 
+    def degrade(self, cluster: Cluster) -> bool:
+        """Degrade one link or all links of a node, in one direction or both, for long enough to be found slow."""
+        node = self.victim()
+        others = [other.name for other in cluster.machines if other is not node]
+        peers = self.chance.choice((others, others, [self.chance.choice(others)]))
+        inward, outward = [(peer, node.name) for peer in peers], [(node.name, peer) for peer in peers]
+        ways = self.chance.choice((inward + outward, inward + outward, inward, outward))
+        kind = self.chance.choice(sorted(DEGRADATIONS))
+        cluster.trace("-", f"{kind} on {', '.join(map(' → '.join, ways))}")
+        self.last(4 + 8 * self.chance.random(), DEGRADATIONS[kind](cluster, ways))
+        return True
+
     def catch_up(self, cluster: Cluster) -> bool:
         """Make a running follower catch up from a feed, which few short runs with SQL need by themselves."""
         node = self.victim()
@@ -357,6 +380,7 @@ FAULTS: Faults = {
 
 ON_REQUEST: Faults = {
     "catch_up": (1, Nemesis.catch_up),
+    "degrade": (16, Nemesis.degrade),
     "sleep": (8, sleep),
     "old_image": (24, Nemesis.old_image),
     "move_vote": (12, move_vote),

@@ -17,9 +17,10 @@ a partition.
 from __future__ import annotations
 
 import asyncio
+import math
 import ssl
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from random import Random
 from typing import Any
 
@@ -33,7 +34,7 @@ WINDOW_BYTES = 64 << 10
 CONNECT_SECONDS_MAX = 2.0
 RETRANSMISSION_SECONDS = 0.2
 DELAY_SECONDS_MAX = 1.0
-"""Upper bound on latency under any number of faults, so that data in flight arrives after the faults end."""
+"""Upper bound on latency under any number of multipliers, so that data in flight arrives soon after the faults end."""
 
 Watcher = Callable[[str, str], None]
 """Callback that receives (node name, description of what happened)."""
@@ -46,16 +47,21 @@ class Link:
         seconds: The minimum one-way delay.
         jitter: The mean of the exponentially distributed extra delay, in seconds.
         blocked: The number of faults that block the link. No data passes while it is nonzero.
-        slow: A fault's multiplier for both parts of the delay.
+        slow: A fault's multiplier for both parts of the delay, up to `DELAY_SECONDS_MAX`.
+        added_seconds: A fault's further delay, which has no bound.
+        loss: The share of packets that are lost. Each loss delays its connection until the packet has been repeated.
+        bytes_per_second: The bandwidth, which all connections share.
     """
 
-    __slots__ = ("blocked", "jitter", "seconds", "slow")
+    __slots__ = ("added_seconds", "blocked", "busy_until", "bytes_per_second", "jitter", "loss", "seconds", "slow")
 
     def __init__(self, seconds: float, jitter: float) -> None:
         self.seconds = seconds
         self.jitter = jitter
         self.blocked = 0
         self.slow = 1.0
+        self.added_seconds = self.loss = self.busy_until = 0.0
+        self.bytes_per_second = math.inf
 
 
 class _Half:
@@ -238,7 +244,7 @@ class SimulatedNetwork:
         for end in self._ends:
             if (end.own, end.peer) == (source, target) and end.outgoing.held:
                 end.outgoing.held = False
-                self._schedule(end, RETRANSMISSION_SECONDS * self._chance.random(), len(end.outgoing.queue))
+                self._schedule(end, RETRANSMISSION_SECONDS * self._chance.random(), end.outgoing.queue)
 
     def cut_between(self, one: str, other: str, reason: str) -> int:
         """Reset every connection between two nodes and return how many there were."""
@@ -297,7 +303,7 @@ class SimulatedNetwork:
         if self.link(end.own, end.peer).blocked:
             half.held = True
         elif not half.held:
-            self._schedule(end, 0.0, len(pieces))
+            self._schedule(end, 0.0, pieces)
         if end.get_write_buffer_size() > end.high and not end.writing_paused:
             end.writing_paused = True
             end.protocol.pause_writing()
@@ -310,10 +316,11 @@ class SimulatedNetwork:
         delay = max(self._delay(end.own, end.peer), end.outgoing.arrival - self.loop.time())
         self._call(end.other, delay, end.other.receive, None)
 
-    def _schedule(self, end: _Transport, extra: float, count: int) -> None:
-        half = end.outgoing
-        for _ in range(count):
-            arrival = max(self.loop.time() + extra + self._delay(end.own, end.peer), half.arrival)
+    def _schedule(self, end: _Transport, extra: float, pieces: Iterable[bytes]) -> None:
+        half, link = end.outgoing, self.link(end.own, end.peer)
+        for data in pieces:
+            link.busy_until = max(link.busy_until, self.loop.time()) + len(data) / link.bytes_per_second
+            arrival = max(link.busy_until + extra + self._delay(end.own, end.peer), half.arrival)
             half.arrival = arrival
             self._call(end.other, arrival - self.loop.time(), self._arrive, end)
 
@@ -335,7 +342,13 @@ class SimulatedNetwork:
     def _delay(self, source: str, target: str) -> float:
         link = self.link(source, target)
         delay = link.seconds + self._chance.expovariate(1.0) * link.jitter
-        return min(delay * link.slow, DELAY_SECONDS_MAX)
+        delay = min(delay * link.slow, DELAY_SECONDS_MAX) + link.added_seconds
+
+        # TCP repeats a lost packet after a timeout, which doubles each time. The bound stands for giving up.
+        timeout = 2 * link.seconds + RETRANSMISSION_SECONDS
+        while link.loss and timeout < CONNECT_SECONDS_MAX and self._chance.random() < link.loss:
+            delay, timeout = delay + timeout, 2 * timeout
+        return delay
 
     def _call(self, end: _Transport, delay: float, function: Callable[..., None], *arguments: Any) -> None:
         context = None if end.process is None else end.process.context.copy()

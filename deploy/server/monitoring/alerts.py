@@ -123,6 +123,13 @@ ALERTS = (
         "{{ $labels.instance }} cannot reach member {{ $labels.member }}. Check that host and the network.",
     ),
     Alert(
+        "BorealMemberDelayed",
+        "boreal_member_delayed == 1",
+        "2m",
+        "warning",
+        "{{ $labels.member }} is slow, or has a slow link to the leader. Run `boreal status` for the reason.",
+    ),
+    Alert(
         "BorealMemberLags",
         f"boreal_member_entries_behind > {ENTRIES_BEHIND_MAX}",
         "2m",

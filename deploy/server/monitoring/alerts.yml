@@ -65,6 +65,13 @@ groups:
           severity: critical
         annotations:
           summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}{{ $labels.instance }} cannot reach member {{ $labels.member }}. Check that host and the network."
+      - alert: BorealMemberDelayed
+        expr: "boreal_member_delayed == 1"
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ with $labels.cluster }}Cluster {{ . }}: {{ end }}{{ $labels.member }} is slow, or has a slow link to the leader. Run `boreal status` for the reason."
       - alert: BorealMemberLags
         expr: "boreal_member_entries_behind > 5000"
         for: 2m

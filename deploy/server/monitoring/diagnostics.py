@@ -14,10 +14,11 @@ from deploy.server.backup.status_file import BackupRecord, key_warning
 from deploy.server.data.disk_space import DISK_FREE_MIN, is_low
 from journal.errors import HistoryDiffers
 from journal.process_time import trusted_time
+from journal.raft.links import LIMIT_SECONDS_MAX
 
 if TYPE_CHECKING:
     from deploy.server.monitoring.status import NodeStatus
-    from journal.runtime.report import ClusterStatus, MemberStatus
+    from journal.runtime.report import ClusterStatus, MemberStatus, SlowLink
     from journal.trusted_time import ClockReport
     from storage.ranges.reports import Overview
 
@@ -65,6 +66,7 @@ def problems_of(
     yield from _of_space(status)
     if status.cluster is not None:
         yield from _of_connections(status.cluster, status.name)
+        yield from _of_slowness(status.cluster)
 
     # Slow disks and wrong clocks come next. Clock offsets are relative, so a host whose own clock is known to be wrong
     # gets that one message.
@@ -289,6 +291,60 @@ def _of_connections(cluster: ClusterStatus, own_name: str) -> Iterator[str]:
         )
 
 
+def _of_slowness(cluster: ClusterStatus) -> Iterator[str]:
+    """Yield a message for each slow member, and for each slow link that no slow member explains."""
+    explained: list[SlowLink] = []
+    for member in cluster.members:
+        links = [link for link in cluster.slow_links if member.name in link.ends]
+        if member.is_slow and links:
+            explained += links
+            round_trips = " and ".join(_round_trip_text(link, member.name) for link in links)
+            yield (
+                f"{member.name} ({member.host}) is slow: its round trips take {round_trips}. {_slow_effect(member)} "
+                "Check its network for delay, packet loss and outages."
+            )
+        elif member.is_slow and (member.disk_ms or 0) <= DISK_MS_MAX:  # `_of_disk` reports a disk that is still slow
+            yield f"The disk of {member.name} has recently been slow. {_slow_effect(member)}"
+
+    # Either end of such a link may be at fault, or neither, so the message names the link.
+    for link in cluster.slow_links:
+        if link not in explained:
+            one, other = link.ends
+            delayed = [member for member in cluster.members if member.is_delayed and member.name in link.ends]
+            effects = "".join(f"The clients of {member.name} are delayed. " for member in delayed)
+            yield (
+                f"The link between {one} and {other} is slow: round trips take {_round_trip_text(link)}. {effects}"
+                "Check the network between them for delay, packet loss and outages."
+            )
+
+
+def _round_trip_text(link: SlowLink, own_name: str = "") -> str:
+    """Format a link's round trip, such as "900 ms to n2 (usually 80 ms)". It names the other end of `own_name`."""
+    target = "".join(f" to {name}" for name in link.ends if own_name and name != own_name)
+
+    # A link that has always been slow has no usual round trip. A normal one shows that the trouble comes and goes.
+    if link.usual_round_trip_ms > 1000 * LIMIT_SECONDS_MAX:
+        remark = "since the members started"
+    elif link.round_trip_ms < 2 * link.usual_round_trip_ms < 1000 * LIMIT_SECONDS_MAX:
+        remark = f"usually {link.usual_round_trip_ms:.0f} ms, but recently much longer"
+    else:
+        remark = f"usually {link.usual_round_trip_ms:.0f} ms"
+    return f"{link.round_trip_ms:.0f} ms{target} ({remark})"
+
+
+def _slow_effect(member: MemberStatus) -> str:
+    if member.role == "leader":
+        return "This delays every COMMIT in the cluster, until another member can take over."
+    if member.witness:
+        return "This delays no COMMIT while the full members are healthy."
+    return "Its own clients are delayed, and it gets no read lease until it has been normal for a while."
+
+
+def _is_offset_certain(member: MemberStatus) -> bool:
+    """Check whether a member's clock offset is too large even at best. A delay in one direction looks like one."""
+    return abs(member.clock_offset_us or 0) - (member.clock_offset_error_us or 0) > CLOCK_OFFSET_MS_MAX * 1000
+
+
 def _of_member(member: MemberStatus, cluster: ClusterStatus, *, has_wrong_clock: bool) -> Iterator[str]:
     """Yield the problems of another member. If this host `has_wrong_clock`, offsets from it say nothing."""
     if member.disk_ms is not None and member.disk_ms > DISK_MS_MAX:
@@ -300,7 +356,7 @@ def _of_member(member: MemberStatus, cluster: ClusterStatus, *, has_wrong_clock:
         )
     if member.clock_ahead_us:
         yield _of_clock(f"{member.name} ({member.host})", member.clock_ahead_us)
-    elif not has_wrong_clock and member.clock_offset_us and abs(member.clock_offset_us) > CLOCK_OFFSET_MS_MAX * 1000:
+    elif not has_wrong_clock and member.clock_offset_us and _is_offset_certain(member):
         side = "ahead of" if member.clock_offset_us > 0 else "behind"
         yield (
             f"The clock of {member.name} is {abs(member.clock_offset_us) / 1000:.0f} ms {side} this host's. Check time "

@@ -615,6 +615,24 @@ METRICS: tuple[Metric, ...] = (
         labels=("member",),
     ),
     gauge(
+        "boreal_member_slow",
+        "1 if the member's network or disk is much slower than those of a majority.",
+        _members(lambda report: report.is_slow),
+        labels=("member",),
+    ),
+    gauge(
+        "boreal_member_delayed",
+        "1 if the member is slow, or has a slow link to the leader. It then gets no read lease.",
+        _members(lambda report: report.is_delayed),
+        labels=("member",),
+    ),
+    gauge(
+        "boreal_member_round_trip_seconds",
+        "Recent round trip from the member to its nearest majority of the voters.",
+        _members(lambda report: None if report.round_trip_ms is None else report.round_trip_ms / 1000),
+        labels=("member",),
+    ),
+    gauge(
         "boreal_member_entries_behind",
         "Journal entries that the member has not yet acknowledged. Only the leader reports this.",
         _members(lambda report: report.entries_behind if report.connected or report.voter else None),

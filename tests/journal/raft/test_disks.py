@@ -12,7 +12,7 @@ import msgspec
 import pytest
 
 from journal.raft.disks import FRESH_SECONDS, FsyncLatencies
-from journal.raft.messages import ClockAnswer, decode_message, encode_message
+from journal.raft.messages import ClockAnswer, Health, LinkReport, LinkState, decode_message, encode_message
 
 
 class OldAnswer(msgspec.Struct, array_like=True, tag=8):
@@ -33,6 +33,10 @@ class Time(asyncio.BaseEventLoop):
 def test_clock_answer_is_compatible_with_the_older_format() -> None:
     assert msgspec.msgpack.decode(encode_message(ClockAnswer(1, 2, 3, 4)), type=OldAnswer) == OldAnswer(1, 2, 3)
     assert decode_message(msgspec.msgpack.encode(OldAnswer(1, 2, 3))) == ClockAnswer(1, 2, 3, -1)
+
+    newest = ClockAnswer(1, 2, 3, health=Health({"n2": LinkReport(LinkState.SLOW, 1.0, 0.1)}, False, 0.0, 9.0, 7))
+    assert msgspec.msgpack.decode(encode_message(newest), type=OldAnswer) == OldAnswer(1, 2, 3)
+    assert decode_message(encode_message(newest)) == newest
 
 
 @pytest.mark.parametrize(

@@ -19,7 +19,7 @@ from deploy.server.config import Config
 from deploy.server.monitoring.diagnostics import REFUSED_PER_MINUTE_MAX, problems_of
 from deploy.server.monitoring.status import NodeStatus, fetch_status
 from deploy.server.sandbox.faults import FaultSettings, write_faults
-from journal.runtime.report import MemberStatus
+from journal.runtime.report import MemberStatus, SlowLink
 from tests.deploy.server.monitoring.test_status import status
 from tests.server import Server
 
@@ -94,6 +94,40 @@ def test_each_problem_is_named() -> None:
     ):
         assert all(word in said[place] for word in words), said[place]
     assert len(said) == 12
+
+
+def slow_link(one: str, other: str, round_trip_ms: float, usual_ms: float) -> SlowLink:
+    return SlowLink(ends=(one, other), round_trip_ms=round_trip_ms, usual_round_trip_ms=usual_ms)
+
+
+def test_a_slow_member_is_named_with_its_round_trips() -> None:
+    node = healthy()
+    assert node.cluster is not None
+    node.cluster.slow_links = [slow_link("n1", "n2", 1000, 80), slow_link("n2", "n3", 101, 100)]
+    member(node, "n2").is_slow = member(node, "n2").is_delayed = True
+    (said,) = problems_of(node, {})
+    assert said.startswith("n2 (10.0.0.2) is slow")
+    assert "1000 ms to n1 (usually 80 ms) and 101 ms to n3 (usually 100 ms, but recently much longer)" in said
+
+
+def test_a_single_slow_link_blames_neither_end() -> None:
+    node = healthy()
+    assert node.cluster is not None
+    node.cluster.slow_links = [slow_link("n1", "n2", 1000, 990)]
+    member(node, "n2").is_delayed = True
+
+    # The delay is in one direction, so the clock of n2 seems to be off by half of it.
+    member(node, "n2").clock_offset_us, member(node, "n2").clock_offset_error_us = 460_000, 500_000
+    (said,) = problems_of(node, {})
+    assert said.startswith("The link between n1 and n2 is slow: round trips take 1000 ms (since the members started).")
+    assert "The clients of n2 are delayed." in said
+
+
+def test_a_disk_is_reported_for_as_long_as_it_counts_as_slow() -> None:
+    node = healthy()
+    member(node, "n2").is_slow, member(node, "n2").disk_ms = True, 1.0
+    (said,) = problems_of(node, {})
+    assert said.startswith("The disk of n2 has recently been slow.")
 
 
 def test_isolated_node_reports_a_single_problem() -> None:
