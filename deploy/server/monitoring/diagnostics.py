@@ -298,7 +298,7 @@ def _of_slowness(cluster: ClusterStatus) -> Iterator[str]:
         links = [link for link in cluster.slow_links if member.name in link.ends]
         if member.is_slow and links:
             explained += links
-            round_trips = " and ".join(_round_trip_text(link, member.name) for link in links)
+            round_trips = ", ".join(_round_trip_text(link, member.name) for link in links)
             yield (
                 f"{member.name} ({member.host}) is slow: its round trips take {round_trips}. {_slow_effect(member)} "
                 "Check its network for delay, packet loss and outages."

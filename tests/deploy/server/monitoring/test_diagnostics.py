@@ -107,7 +107,7 @@ def test_a_slow_member_is_named_with_its_round_trips() -> None:
     member(node, "n2").is_slow = member(node, "n2").is_delayed = True
     (said,) = problems_of(node, {})
     assert said.startswith("n2 (10.0.0.2) is slow")
-    assert "1000 ms to n1 (usually 80 ms) and 101 ms to n3 (usually 100 ms, but recently much longer)" in said
+    assert "1000 ms to n1 (usually 80 ms), 101 ms to n3 (usually 100 ms, but recently much longer)" in said
 
 
 def test_a_single_slow_link_blames_neither_end() -> None:
