@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 
 from deploy.control import machine
-from deploy.control.fleet.links import Links, Unavailable
+from deploy.control.fleet.context import HostContext
+from deploy.control.fleet.links import Unavailable
 from deploy.control.fleet.nodes import member_setting
-from deploy.control.fleet.state import Node, Placement, State
-from deploy.control.service.clusters import DATA_NAME, ClusterStore
+from deploy.control.fleet.state import Node, Placement
+from deploy.control.service.clusters import DATA_NAME
 from deploy.server.admin.api import MemberChange, MemberOrder, send_admin_request
 from journal.channel import Kind
 
@@ -21,11 +22,11 @@ _ORDER = Kind[tuple[str, str, MemberOrder], bool]("member order")
 class MemberOrders:
     """Sends and serves the orders of one host. Methods raise Unavailable on a timeout, or if the placement changes."""
 
-    def __init__(self, state: State, links: Links, store: ClusterStore) -> None:
-        self._state = state
-        self._links = links
-        self._store = store
-        links.serve(_ORDER, self._serve)
+    def __init__(self, context: HostContext) -> None:
+        self._state = context.state
+        self._links = context.links
+        self._store = context.store
+        context.links.serve(_ORDER, self._serve)
 
     async def send(self, placement: Placement, change: MemberChange, node: Node, successor: str = "") -> None:
         """Offer a change to each member until the leader has committed it."""
@@ -33,6 +34,9 @@ class MemberOrders:
         order = MemberOrder(
             change, member.name, member.host, member.port, member.witness, is_repeatable=True, successor=successor
         )
+
+        # This host does not know the leader, and the other members refuse. An order ends with its plan, so that a
+        # steward which has been superseded does not undo the work of its successor.
         deadline, reasons = machine.monotonic() + ORDER_SECONDS_MAX, {}
         while machine.monotonic() < deadline and self._is_current(placement):
             for each in placement.nodes:
@@ -46,6 +50,7 @@ class MemberOrders:
 
     async def give_vote(self, placement: Placement, node: Node) -> None:
         """Make a node the only voter of its slot. Concurrent calls for two nodes leave at least one with a vote."""
+        # The promotion comes first, and the leader demotes a sibling only while the named successor votes.
         await self.send(placement, "promote", node)
         for each in placement.siblings(node):
             await self.send(placement, "demote", each, node.name)
@@ -55,6 +60,7 @@ class MemberOrders:
         return current is not None and _plan_of(current) == _plan_of(placement)
 
     async def _serve(self, request: tuple[str, str, MemberOrder]) -> bool:
+        # A restored cluster has the same identifier and another journal, which must not get the orders of the old one.
         identifier, journal, order = request
         record = self._store.get(identifier)
         if record is None or record.membership is None or record.membership.journal != journal:

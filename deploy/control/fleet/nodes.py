@@ -12,28 +12,26 @@ from collections.abc import Callable, Sequence
 from msgspec.structs import replace
 
 from deploy.control import machine
-from deploy.control.fleet.control import Control
+from deploy.control.fleet.context import HostContext
 from deploy.control.fleet.host_keys import fingerprint
-from deploy.control.fleet.links import Links
 from deploy.control.fleet.placement import new_placement, with_node
 from deploy.control.fleet.registry import with_peers
 from deploy.control.fleet.state import ADMISSIONS, Changes, Host, Node, Placement, Row, State
-from deploy.control.fleet.tasks import EXPECTED, Tasks
+from deploy.control.fleet.tasks import EXPECTED
 from deploy.control.fleet.trust import Trust
 from deploy.control.service.clusters import (
     DATA_NAME,
     SYSTEM,
     Cluster,
-    ClusterStore,
     Membership,
     PeerCluster,
     cluster_of,
 )
 from deploy.control.service.lifecycle import Lifecycle
+from deploy.control.service.node_condition import NodeCondition
 from deploy.control.service.recovery_points import POINTS
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.streams import StreamReport
-from deploy.control.service.supervisor import Supervisor
 from deploy.control.service.wake_file import DIFFERS_NAME
 from deploy.server.config import MemberSetting
 from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT, AccessKeys
@@ -69,48 +67,38 @@ def adoption(record: Cluster, host: str, settings: ServiceSettings, member_count
 class LocalNodes:
     """The nodes on this host: their records, and the holds that other hosts have on them."""
 
-    def __init__(
-        self,
-        settings: ServiceSettings,
-        control: Control,
-        links: Links,
-        tasks: Tasks,
-        store: ClusterStore,
-        supervisor: Supervisor,
-        lifecycle: Lifecycle,
-        trust: Trust,
-    ) -> None:
+    def __init__(self, context: HostContext, lifecycle: Lifecycle, trust: Trust) -> None:
         self.held: dict[str, float] = {}  # since when, on the monotonic clock
         self.has_outdated_keys = False  # the latest attempt to store them has failed or is overdue
         self.on_new_directory: Callable[[], None] = lambda: None  # `contributions` has one to record
-        self._settings = settings
+        self._settings = context.settings
         self._trust = trust
-        self._state = control.state
-        self._links = links
-        self._tasks = tasks
-        self._store = store
-        self._supervisor = supervisor
+        self._state = context.state
+        self._links = context.links
+        self._tasks = context.tasks
+        self._store = context.store
+        self._supervisor = context.supervisor
         self._lifecycle = lifecycle
-        self._keys = AccessKeys(settings.access_keys_file)
+        self._keys = AccessKeys(context.settings.access_keys_file)
         self._identifiers: dict[str, set[str]] = {}  # by placement
-        for record in store.all():
+        for record in context.store.all():
             # A single node that the state does not know is adopted, whichever placement it had in an earlier fleet.
             is_placed = record.membership is not None or record.placement in self._state.placements
             self._identifiers.setdefault(record.placement if is_placed else "", set()).add(record.identifier)
+
+        # Everything is applied once after a start, because the state may be ahead of the records.
         unplaced = self._identifiers.get("", set())
         self._stale = {*self._state.placements, *self._identifiers, *(unplaced & self._state.deleted)} - {""}
         self._are_keys_stale = True
         self._unapplied: set[str] = set()
         self._draining: set[str] = set()  # identifiers
-        self._wake = tasks.repeat("update this host's clusters", self._apply)
-        control.on_rows.append(self._on_rows)
+        self._wake = context.tasks.repeat("update this host's clusters", self._apply)
+        context.control.on_rows.append(self._on_rows)
         trust.on_change.append(self._on_trust)
-        links.on_change.append(self._hold)
-        links.serve(RETIRE, self._retire)
-        supervisor.on_demand = self._announce_demand
-        self._announce_demand()  # the supervisor may already have restarted the nodes that were killed
+        context.links.on_change.append(self._hold)
+        context.links.serve(RETIRE, self._retire)
         lifecycle.on_cloned = self._on_cloned
-        lifecycle.streams.save = lambda sender, report: control.change(lambda: self._reported(sender, report))
+        lifecycle.streams.save = lambda sender, report: context.control.change(lambda: self._reported(sender, report))
 
     def find(self, server_name: str) -> str | None:
         """Return the identifier of the node that other nodes reach under a TLS server name."""
@@ -120,23 +108,32 @@ class LocalNodes:
                 return identifier
         return None
 
-    def failing(self, damaged: set[str]) -> frozenset[str]:
-        """Return `Presence.failing`, given the identifiers of the nodes whose files are damaged."""
-        return self.placements_of(self._supervisor.failing | damaged) | self._unapplied
+    def announce_conditions(self, damaged: set[str]) -> None:
+        """Put the conditions of this host's nodes into its presence, given the identifiers of the damaged ones."""
 
-    def placements_of(self, identifiers: set[str]) -> frozenset[str]:
-        """Return the placements of the members and single nodes among these nodes."""
-        records = filter(None, map(self._store.get, identifiers))
-        return frozenset(each.placement for each in records if not each.membership or each.membership.is_member) - {""}
+        def records(identifiers: set[str]) -> list[Cluster]:
+            return list(filter(None, map(self._store.get, identifiers)))
 
-    def unfit(self) -> frozenset[tuple[str, int]]:
-        """Return `Presence.unfit`."""
-        records = filter(None, map(self._store.get, self._supervisor.unfit))
-        return frozenset((each.placement, each.membership.number) for each in records if each.membership is not None)
+        # Only members and single nodes are repaired, so a gateway or storage node does not make its placement fail.
+        def placements(identifiers: set[str]) -> frozenset[str]:
+            members = [each for each in records(identifiers) if not each.membership or each.membership.is_member]
+            return frozenset(each.placement for each in members) - {""}
+
+        nodes_where = self._supervisor.nodes_where
+        unfit = records(nodes_where(lambda it: it is NodeCondition.UNFIT))
+        self._links.announce(
+            # A member whose record cannot be stored fails too, although its process may never have been started.
+            failing=placements(nodes_where(lambda it: it.is_failing) | damaged) | self._unapplied,
+            damaged=placements(damaged),
+            crashing=placements(nodes_where(lambda it: it is NodeCondition.CRASHING) - damaged),
+            locked=self.locked(),
+            unfit=frozenset((each.placement, each.membership.number) for each in unfit if each.membership is not None),
+        )
 
     def locked(self) -> frozenset[str]:
-        """Return `Presence.locked`."""
-        return frozenset(record.placement for record in filter(None, map(self._store.get, self._supervisor.locked)))
+        """Return the placements that have a node on this host, of any role, which lacks its KMS key."""
+        records = map(self._store.get, self._supervisor.nodes_where(lambda it: it.is_locked))
+        return frozenset(record.placement for record in records if record is not None)
 
     def add_unplaced(self, identifier: str) -> None:
         """Include a new local cluster in `contributions`."""
@@ -192,6 +189,7 @@ class LocalNodes:
         return is_here and not self._store.directory(placement.key).is_dir()
 
     async def _retire(self, request: tuple[str, int]) -> bool:
+        """Serve `RETIRE`. An order for an earlier member with the same identifier does nothing."""
         record = self._store.get(request[0])
         if record is not None and record.membership is not None and record.membership.number == request[1]:
             await self._supervisor.remove(record.identifier, moves_sessions=True)
@@ -201,6 +199,8 @@ class LocalNodes:
     async def _revive(self, record: Cluster) -> None:
         """Let a retired member run again if it has not been removed, because the others may need its vote."""
         await asyncio.sleep(RETIRED_SECONDS_MAX)
+
+        # The supervisor refuses the very record that it has stopped, so saving an equal one lifts that.
         async with self._store.lock(record.identifier):
             if self._store.get(record.identifier) is record:
                 await self._store.save(replace(record))
@@ -218,11 +218,13 @@ class LocalNodes:
             if (streams := report.apply(each.streams)) != each.streams
         }
 
-    def _announce_demand(self) -> None:
+    def announce_demand(self) -> None:
+        """Tell all hosts which placements have demand here, so that they hold their nodes of those."""
         records = filter(None, map(self._store.get, self._supervisor.demanded))
         self._links.announce(demanded=frozenset(record.placement for record in records) - {"", SYSTEM})
 
     def _hold(self) -> None:
+        """Run this host's nodes of the system cluster, and of each placement that has demand on any host."""
         demanded = {SYSTEM}.union(*(presence.demanded for presence in self._links.present.values()))
         # A single node has no peers to run for. Its own demand would hold it, and so start it again when it exits.
         records = filter(None, (self._store.get(each) for key in demanded for each in self._identifiers.get(key, ())))
@@ -237,6 +239,7 @@ class LocalNodes:
         self._tasks.stay_active()  # `repair` must end the status CREATING
 
     def _on_rows(self, rows: Sequence[Row]) -> None:
+        """Note which placements and keys must be applied again."""
         for row in rows:
             table, _, name = row.key.partition("/")
             if table == "placement":
@@ -257,8 +260,11 @@ class LocalNodes:
         return hosts.union(record.membership.issuers if record.membership is not None else ())
 
     async def _apply(self) -> None:
+        """Store the access keys and records that are out of date. Raise the last error after trying all."""
         version = self._state.version
         failure: Exception | None = None
+
+        # Revocations come first. Each mark is cleared before its work, so a change in the meantime sets it again.
         if self._are_keys_stale:
             self._are_keys_stale = False
             overdue = asyncio.get_running_loop().call_later(KEYS_SECONDS_MAX, setattr, self, "has_outdated_keys", True)
@@ -269,6 +275,8 @@ class LocalNodes:
             finally:
                 overdue.cancel()
             self.has_outdated_keys = failure is not None
+
+        # The system cluster is first among the placements, because all other changes need it.
         for key in sorted(self._stale, key=lambda each: each != SYSTEM):
             self._stale.remove(key)
             try:
@@ -282,6 +290,9 @@ class LocalNodes:
                     if self._has_old_policy(old):
                         self._drain(key, old.identifier)  # it must not admit clients under the old one
             self._hold()
+
+        # A placement that fails is announced as failing, and does not hold up the version. Access keys do, because the
+        # caller of a revocation waits for this version.
         if not self._are_keys_stale:
             self._links.announce(applied_version=version)
         if failure is not None:
@@ -296,6 +307,8 @@ class LocalNodes:
         )
 
     async def _apply_placement(self, key: str) -> None:
+        """Make this host's records of a placement equal to the state. Raise OSError if that needs an operator."""
+        # Only a recorded deletion removes files. A restored state may merely lack a placement.
         state, store = self._state, self._store
         if (placement := state.placements.get(key)) is None and key not in state.deleted:
             logger.error("the fleet does not know cluster %s, whose files are kept in %s", key, store.directory(key))
@@ -304,28 +317,36 @@ class LocalNodes:
             self._supervisor.end_forwarders(key)
         elif self._has_lost_directory(placement):
             raise FileNotFoundError(f"{store.directory(key)} is missing: put it back, or delete the cluster")
+
         nodes = [node for node in placement.all_nodes if node.host == self._links.name] if placement else []
         wanted = {node.identifier: self._record(state.placements[key], node) for node in nodes}
         present = self._identifiers.setdefault(key, set())
         if placement is None and store.get(key) is not None:  # the host may have stopped before it saved the adoption
             present.add(key)
+
+        # A node goes if it is not wanted, or if its successor has the same identifier and another address. A single
+        # node has no address, and keeps its files when it becomes a member.
         for identifier in list(present):
             old, new = store.get(identifier), wanted.get(identifier)
-            if old is not None and (new is None or _address(old) not in (None, _address(new))):
-                if placement is not None and _is_unknown(old, placement):
-                    raise FileExistsError(
-                        f"the recovered fleet does not know the member in {store.directory(identifier)}"
-                    )
-                if self._supervisor.is_awake(identifier):
-                    self._drain(key, identifier)
-                    wanted.pop(identifier, None)
-                    continue
-                async with store.lock(identifier):
-                    await self._lifecycle.discard(identifier, keeps_files=self._may_have_more(old, placement))
-                present.remove(identifier)
-        for node in nodes:  # a member that was replaced because of a damaged record has left its directory
+            if old is None or (new is not None and _address(old) in (None, _address(new))):
+                continue
+            if placement is not None and _is_unknown(old, placement):
+                raise FileExistsError(f"the recovered fleet does not know the member in {store.directory(identifier)}")
+
+            # A node that runs is drained in the background, and its successor waits for the next pass.
+            if self._supervisor.is_awake(identifier):
+                self._drain(key, identifier)
+                wanted.pop(identifier, None)
+                continue
+            async with store.lock(identifier):
+                await self._lifecycle.discard(identifier, keeps_files=self._may_have_more(old, placement))
+            present.remove(identifier)
+
+        # A member that was replaced because of a damaged record has left its directory, and a new one must start empty.
+        for node in nodes:
             if node.state == "joining" and not store.get(node.identifier) and store.directory(node.identifier).is_dir():
                 await store.set_directory_aside(node.identifier, key)
+
         for record in wanted.values():
             async with store.lock(record.identifier):
                 await self._save(record)
@@ -361,6 +382,8 @@ class LocalNodes:
         """Complete the result of `_record`. A node keeps its credentials while it accepts the same hosts."""
         if (membership := new.membership) is None:
             return new
+
+        # Earlier peers stay accepted for as long as the fleet trusts their hosts.
         peers = self._peer_hosts(new) | self._peer_hosts(old or new)
         hosts = {name: each for name, each in self._trust.certificates.items() if name in peers}
         issuers = {name: fingerprint(each) for name, each in hosts.items()}
@@ -369,6 +392,7 @@ class LocalNodes:
         else:
             names = [membership.own.name, membership.own.host.partition("@")[0]]
             credentials = self._trust.key.node_credentials(membership.journal, names, hosts.values())
+
         if old is not None and old.membership is not None and old.membership.is_ranged:
             membership = replace(membership, is_ranged=True)  # a recovered state may be from before the conversion
         return replace(new, membership=replace(membership, credentials=credentials, issuers=issuers))
@@ -384,6 +408,7 @@ class LocalNodes:
         if new == old:
             return
 
+        # Only a founder may turn from a single node into a member. Any other would bring a foreign journal along.
         before, after = old.membership if old is not None else None, new.membership
         gets_peers = old is not None and before is None and after is not None
         if gets_peers and after is not None and not after.is_founder:
@@ -392,6 +417,7 @@ class LocalNodes:
         if old is None and after is None:
             self.on_new_directory()
 
+        # A running process keeps the members and the roles that it has started with.
         if _has_skipped_members(before, after):
             await self._supervisor.restart(new.identifier)  # it runs as a single node
         elif gets_peers or (before is not None and after is not None and before.roles != after.roles):
@@ -400,9 +426,11 @@ class LocalNodes:
 
     def _record(self, placement: Placement, node: Node) -> Cluster:
         """Return a node's record without its credentials."""
+        assert node.host == self._links.name
         hosts, cluster = self._state.hosts, Cluster(identifier=SYSTEM, account=DEFAULT_ACCOUNT, placement=SYSTEM)
         if placement.key != SYSTEM:
             cluster = self._state.clusters[node.slot.cluster]
+
         # A member that starts with an empty log takes this list for the voters, so it must not contain joining nodes.
         # A standby does no harm: it has the entry that added it, so it would not vote for such a member.
         voters = [each for each in placement.nodes if each.state == "member" or each.is_founder]
@@ -418,18 +446,22 @@ class LocalNodes:
             peers=tuple([PeerCluster(each.identifier, each.region, each.policy) for each in group if each != cluster]),
             is_ranged=not node.has_tables if node.slot.role == "full" else placement.layout != "full",
         )
+
         # The node in charge of jobs delivers the streams of all regions.
         cluster = replace(
             cluster,
             streams=tuple([stream for each in group for stream in each.stream_orders.streams]),
             last_stream_number=max((each.last_stream_number for each in group), default=0),
         )
+
+        # Only the founder makes a clone. All other nodes get their data from it, and may run immediately.
         status = cluster.status if node.is_founder and cluster.status in ("CREATING", "FAILED") else "ACTIVE"
         if status == "CREATING":
             cluster = replace(cluster, ranges=placement.source)
             if cluster.source is not None and (source := self._state.clusters.get(cluster.source.identifier)):
                 keys = [each.kms_key for each in self._group(source.placement) if each.account == cluster.account]
                 cluster = replace(cluster, source=replace(cluster.source, kms_keys=tuple(keys)))
+
         if placement.is_single:  # It keeps its tags, because the state has no other replica to be rebuilt from.
             return replace(cluster, status=status, streams=self._state.clusters[placement.key].streams)
         return replace(cluster, identifier=node.identifier, status=status, membership=membership, tags={}, receipts=())

@@ -14,11 +14,11 @@ import contextlib
 import logging
 from pathlib import Path
 
-from deploy.control.fleet.links import Links, Unavailable
-from deploy.control.fleet.state import Placement, State
-from deploy.control.fleet.tasks import Tasks
-from deploy.control.service.clusters import DATA_NAME, ClusterStore
-from deploy.control.service.supervisor import Supervisor
+from deploy.control.fleet.context import HostContext
+from deploy.control.fleet.links import Unavailable
+from deploy.control.fleet.state import Placement
+from deploy.control.service.clusters import DATA_NAME
+from deploy.control.service.node_condition import NodeCondition
 from deploy.control.service.wake_file import DIFFERS_NAME, read_history, read_wake_time, write_note
 from deploy.server.admin.api import Containment, fetch_containment
 from journal.channel import Kind
@@ -34,19 +34,20 @@ _CONTAINS = Kind[tuple[str, ChainEnd], Containment]("contains")
 class SetAside:
     """Decides on the directories that `ClusterStore.set_aside` has made."""
 
-    def __init__(self, state: State, links: Links, tasks: Tasks, store: ClusterStore, supervisor: Supervisor) -> None:
-        self._state = state
-        self._links = links
-        self._store = store
-        self._supervisor = supervisor
+    def __init__(self, context: HostContext) -> None:
+        self._state = context.state
+        self._links = context.links
+        self._store = context.store
+        self._supervisor = context.supervisor
         self._unknown: set[Path] = set()
         self._contained: set[Path] = set()
-        links.serve(_CONTAINS, self._serve_contains)
-        tasks.repeat("check the files of removed members", self._check, CHECK_SECONDS)
+        context.links.serve(_CONTAINS, self._serve_contains)
+        context.tasks.repeat("check the files of removed members", self._check, CHECK_SECONDS)
 
     def differing(self) -> list[Path]:
         """Return the directories, set aside or not yet, that have commits which their clusters lack."""
-        directories = [*self._store.all_set_aside(), *map(self._store.directory, self._supervisor.unfit)]
+        unfit = self._supervisor.nodes_where(lambda it: it is NodeCondition.UNFIT)
+        directories = [*self._store.all_set_aside(), *map(self._store.directory, unfit)]
         return sorted(each for each in directories if (each / DIFFERS_NAME).exists())
 
     def unknown(self) -> list[Path]:
@@ -54,13 +55,18 @@ class SetAside:
         return sorted(self._unknown)
 
     async def _check(self) -> None:
+        """Compare each new directory with its cluster, and erase those that are no longer needed."""
         found, failure = self._store.all_set_aside(), None
         self._unknown &= found.keys()
         self._contained &= found.keys()
+
+        # A cluster without a quorum must not keep the others' directories waiting, so its error is raised last.
         for directory, key in found.items():
             if (directory / DIFFERS_NAME).exists():
                 continue  # even if the cluster is deleted, which may be a step in replacing it with this copy
+
             placement = self._state.placements.get(key)
+            assert directory not in self._unknown & self._contained
             is_replaced = placement is not None and len(placement.voters) >= len(placement.slots)
             if key in self._state.deleted or (directory in self._contained and is_replaced):
                 await self._store.erase_set_aside(directory)
@@ -73,6 +79,8 @@ class SetAside:
             raise failure
 
     async def _decide(self, directory: Path, placement: Placement | None) -> None:
+        """Find out whether a cluster has the last event of a directory. Raise Unavailable if no member answers."""
+        # The wake time is 0 unless the member has stopped cleanly. Its note may then be older than its files.
         note = read_history(directory) if read_wake_time(directory) != 0 else None
         is_contained = await self._ask(placement, note.end) if note and placement else None
         if is_contained:
@@ -80,10 +88,12 @@ class SetAside:
         elif is_contained is None:
             self._unknown.add(directory)
         else:
+            # The verdict is stored, because the cluster may later drop the events that prove it.
             await asyncio.to_thread(write_note, directory, DIFFERS_NAME, "")
             logger.error("%s has commits that its cluster lacks. %s", directory, HistoryDiffers.next_step)
 
     async def _ask(self, placement: Placement, end: ChainEnd) -> bool | None:
+        """Return whether a cluster has an event, or None if no member retains that position. Raises Unavailable."""
         has_answer = False
         for node in placement.nodes:  # the oldest member tends to retain the most
             if node.state == "member" and self._links.can_run(node.host, placement):
