@@ -12,6 +12,9 @@ The verdict is UNKNOWN only if neither happens in time: within `unknown_after_se
 without a leader, which means that this node is partitioned. A rejection by the leader, or a connection on which nothing
 could be sent, shows immediately that the proposal was not ordered.
 
+**A frame can be lost with its connection while the leader stays.** Frames are numbered and arrive in order, so the leader
+sees the gap. The follower asks about its overdue proposals, and the leader rejects those that fall into a gap.
+
 **A rejection applies to one attempt.** The caller may submit a rejected proposal again, and a former leader's rejection
 may arrive after that. It therefore names the frame. The rejection of a fragment never decides a proposal.
 
@@ -24,8 +27,9 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections import deque
 from collections.abc import Callable, Iterable
-from itertools import count
+from itertools import count, islice, takewhile
 from typing import NamedTuple
 
 from journal.errors import NodeFatal
@@ -40,6 +44,9 @@ Callback = Callable[[Verdict], None]
 Post = Callable[[str, SideMessage], bool]
 FRAME_BYTES_MAX = 1 << 20
 FRAME_ITEMS_MAX = 1024
+OVERDUE_SECONDS = 0.3
+"""How long a proposal is undecided before the leader is asked about it, and the pause between such questions."""
+GAPS_MAX = 8
 
 
 _NOT_SENT = (1 << 62, 0)
@@ -95,6 +102,7 @@ class Forwarder:
         self._outbox: list[ForwardedProposal] = []
         self._numbers = count(1)
         self._bytes = 0  # of the undecided proposals
+        self._asked_at = 0.0
         self.undecided: dict[int, _Undecided] = {}
         self.fragment_bytes = 0
         self._fragments: dict[int, dict[int, int]] = {}  # per transaction, the size of each fragment by its number
@@ -211,6 +219,16 @@ class Forwarder:
         for txid in [txid for txid, sender in self._fragment_senders.items() if sender.since < horizon]:
             self._refuse_fragments(txid, verdict)
 
+    def ask_about_overdue(self) -> None:
+        """Have the leader reject the proposals of this term that have been lost on their way. Call this regularly."""
+        due, term, leader = self._loop.time() - OVERDUE_SECONDS, self._term(), self._leader()
+        if leader is None or self._asked_at > due:
+            return
+        old = islice(takewhile(lambda item: item[1].since < due, self.undecided.items()), FRAME_ITEMS_MAX)
+        if overdue := [(undecided.frame[1], txid) for txid, undecided in old if undecided.frame[0] == term]:
+            self._asked_at = self._loop.time()
+            self._post(leader, Forward(term, [], next(self._numbers), overdue))
+
     def _forget_fragments(self, txid: int) -> None:
         """Stop tracking a transaction's fragments, so that their bytes no longer hold back other senders."""
         self._fragment_senders.pop(txid, None)
@@ -252,6 +270,31 @@ class Forwarder:
             verdict = Verdict(Outcome.NOT_LEADER, reason=f"the leader {leader or '(not known)'} cannot be reached")
             for parcel in parcels:
                 self.on_refusal(frame if parcel.is_proposal else None, [parcel.txid], verdict)
+
+
+class Arrivals:
+    """The frames that this node has received from one peer in one term, as far as it remembers the gaps.
+
+    A connection that has been replaced delivers nothing more, so a frame that has been skipped will never arrive.
+    """
+
+    def __init__(self, term: int) -> None:
+        self.term = term
+        self._last_number = 0
+        self._gaps: deque[range] = deque(maxlen=GAPS_MAX)
+
+    def note(self, number: int) -> None:
+        """Record the arrival of a frame."""
+        if number <= self._last_number:  # The peer has restarted, and the gaps were those of its predecessor.
+            self._last_number = 0
+            self._gaps.clear()
+        if number > self._last_number + 1:
+            self._gaps.append(range(self._last_number + 1, number))
+        self._last_number = number
+
+    def is_lost(self, number: int) -> bool:
+        """Check whether a frame has certainly not arrived."""
+        return any(number in gap for gap in self._gaps)
 
 
 class Refusals:

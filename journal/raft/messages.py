@@ -37,11 +37,16 @@ class Forward(msgspec.Struct, array_like=True, tag=1):
     """A follower's request to order these items in sequence. Only the leader of `term` may order them.
 
     `term` and `number` identify the request. The numbers begin again when the follower restarts.
+
+    Attributes:
+        overdue: The number of the request and the transaction id of earlier proposals of `term` without a verdict. The
+            leader rejects those that it has never received. Release 0.2.0 ignores them.
     """
 
     term: int
     parcels: list[ForwardedProposal]
     number: int
+    overdue: list[tuple[int, int]] = []
 
 
 class Refusal(msgspec.Struct, array_like=True, tag=2):

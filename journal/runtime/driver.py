@@ -169,6 +169,7 @@ class Driver:
         is_alone = self._membership.is_alone
         if not is_alone:
             self._forwarder.expire(horizon)
+            self._forwarder.ask_about_overdue()
             self._reads.leases.renew()
             self._reads.leases.compare_regions(self._applier.in_flight.waits_count)
             self._transfer.on_timer(self._reads.leases.quieter)

@@ -20,7 +20,7 @@ from journal.callbacks import result_of
 from journal.event import Fragment, Outcome, Proposal, Verdict, encode_block, encode_fragment, encode_proposal
 from journal.proposals.large_transaction import Chunk, LargeTransaction, renew
 from journal.proposals.pending import Callback, Waiting
-from journal.raft.forwarding import Refusals, unpack
+from journal.raft.forwarding import Arrivals, Refusals, unpack
 from journal.raft.messages import Forward, ForwardedProposal, FrameId
 from journal.runtime.applier import Applier
 from journal.runtime.core import Core
@@ -48,6 +48,7 @@ class Proposer:
         self._applier = applier
         self._wake = core.wake
         self._refusals = Refusals(self._loop, core.transport.post)
+        self._arrivals: dict[str, Arrivals] = {}  # by peer
         self._contended = core.queue.fairness.contended  # Hot path: empty unless regions compete for rows.
         self._silent_ticks = 0  # Timer ticks since contact with a leader was lost.
         self._is_cut_off = False
@@ -122,6 +123,8 @@ class Proposer:
         queue, refuse, refusal = self._queue, partial(self._refusals.refuse, name, frame), self._refusal()
         if message.term != self._consensus.raftCurrentTerm:
             refusal = Verdict(Outcome.NOT_LEADER, reason="the proposal was forwarded for a different Raft term")
+        else:
+            self._note_arrival(name, message)
 
         waiting, decided = queue.waiting, queue.fairness.decided
         count_max, bytes_max = self._settings.waiting_proposals_max, self._settings.waiting_bytes_max
@@ -151,6 +154,20 @@ class Proposer:
             if len(waiting) >= count_max or queue.bytes_count >= bytes_max:
                 refusal = self._refusal()
         self._wake()
+
+    def _note_arrival(self, name: str, message: Forward) -> None:
+        """Record a frame of the present term, and reject the proposals that it asks about if theirs have been lost."""
+        arrivals = self._arrivals.get(name)
+        if arrivals is None or arrivals.term != message.term:
+            arrivals = self._arrivals[name] = Arrivals(message.term)
+        arrivals.note(message.number)
+
+        # A node that has restarted has forgotten what it has ordered, but it is then no longer this term's leader.
+        if message.overdue and self._consensus.is_leader:
+            lost = Verdict(Outcome.NOT_LEADER, reason="the proposal was lost with a connection to the leader")
+            for number, txid in message.overdue:
+                if arrivals.is_lost(number):
+                    self._refusals.refuse(name, (message.term, number), txid, lost)
 
     def _refuse(self, name: str, frame: FrameId, parcel: ForwardedProposal, verdict: Verdict) -> None:
         """Tell a peer that an item will not be ordered.
