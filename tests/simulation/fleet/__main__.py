@@ -31,7 +31,9 @@ def main() -> int:
         virtual_seconds, cpu_seconds = virtual_seconds + result.virtual_seconds, cpu_seconds + result.cpu_seconds
         lines = result.problems[0].strip().splitlines() if result.problems else ["passed"]
         outcome = " ... ".join(dict.fromkeys((lines[0], lines[-1])))
-        print(f"seed {seed}: {result.virtual_seconds:.0f} s in {result.cpu_seconds:.1f} CPU s, {result.digest}: {outcome}")
+        print(
+            f"seed {seed}: {result.virtual_seconds:.0f} s in {result.cpu_seconds:.1f} CPU s, {result.digest}: {outcome}"
+        )
         sys.stdout.flush()
         failed += [seed] * bool(result.problems)
 

@@ -14,7 +14,7 @@ from statistics import median
 from typing import NamedTuple
 
 from tests.simulation.fleet import checks, faults
-from tests.simulation.fleet.clients import Client, open_shop, query, verify
+from tests.simulation.fleet.clients import Client, open_shop, verify
 from tests.simulation.fleet.fleet import EAST, OHIO, REGIONS, WEST, Fleet, Host
 from tests.simulation.fleet.launcher import Order, simulate
 from tests.simulation.fleet.system.boreal import BUCKET_URL, KMS_KEY
