@@ -12,8 +12,8 @@ The verdict is UNKNOWN only if neither happens in time: within `unknown_after_se
 without a leader, which means that this node is partitioned. A rejection by the leader, or a connection on which nothing
 could be sent, shows immediately that the proposal was not ordered.
 
-**A frame can be lost with its connection while the leader stays.** Frames are numbered and arrive in order, so the leader
-sees the gap. The follower asks about its overdue proposals, and the leader rejects those that fall into a gap.
+**A frame can be lost with its connection while the leader stays.** Frames are numbered and arrive in order, so the
+leader sees the gap. The follower asks about its overdue proposals, and the leader rejects those that fall into a gap.
 
 **A rejection applies to one attempt.** The caller may submit a rejected proposal again, and a former leader's rejection
 may arrive after that. It therefore names the frame. The rejection of a fragment never decides a proposal.

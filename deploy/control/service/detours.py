@@ -38,7 +38,7 @@ class DetourNetwork:
             if address in changed and not attempt.expired():
                 attempt.reschedule(0)
         for writer, address in list(self._writers.items()):
-            if address in changed:
+            if address in changed and not writer.is_closing():  # A closed TLS transport cannot be aborted.
                 del self._writers[writer]
                 writer.transport.abort()
 

@@ -273,7 +273,7 @@ def without_kms(host: Host) -> Iterator[None]:
 
 @contextlib.contextmanager
 def hiccups(fleet: Fleet, mean_seconds: float) -> Iterator[None]:
-    """Keep stopping single processes for a moment, as a loaded machine does. That is no fault, but widens races."""
+    """Keep stopping single processes briefly, as a loaded machine does. That is no fault, but widens races."""
 
     def disturb(ended: threading.Event) -> None:
         while not ended.wait(kernel.chance.expovariate(1 / mean_seconds)):

@@ -86,7 +86,7 @@ def upgrade(fleet: Fleet, busy: set[Host]) -> None:
             host.release = fleet.release
             host.stop()
             host.start()
-            until(lambda: host.is_serving, OPERATION_SECONDS_MAX)  # noqa: B023 - it is called at once
+            until(lambda: host.is_serving, OPERATION_SECONDS_MAX)  # noqa: B023 - it is called immediately
 
 
 def rotate(fleet: Fleet) -> None:
