@@ -197,11 +197,11 @@ def open_shop(fleet: Fleet, name: str = "shop", **options: Any) -> tuple[str, li
     return identifier, [Client(ledger, region, **options) for region in regions]
 
 
-def verify(ledger: Ledger, url: str, wanted: list[int]) -> None:
+def verify(ledger: Ledger, url: str, wanted: list[int], office: Computer | None = None) -> None:
     """Do `Ledger.check` on a connection of its own. Raise psycopg.Error or NoAnswer."""
 
     def run() -> None:
         with psycopg.connect(url, autocommit=True) as connection:
             ledger.check(connection, wanted)
 
-    run_on(next(iter(ledger.fleet.offices.values())), run)
+    run_on(office or next(iter(ledger.fleet.offices.values())), run)

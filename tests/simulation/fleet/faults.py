@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import math
+import socket
 import threading
 import time
 from collections.abc import Callable, Collection, Iterator
@@ -19,6 +20,9 @@ from tests.simulation.fleet.fleet import Fleet, Host
 from tests.simulation.fleet.system.kernel import Computer, kernel
 from tests.simulation.fleet.system.network import Link, network
 from tests.simulation.fleet.trace import trace
+
+BUSY_SECONDS = 0.02
+"""The mean length of an event loop iteration in an overloaded service."""
 
 Block = contextlib.AbstractContextManager[object]
 
@@ -247,6 +251,29 @@ def full_disk(host: Host) -> Iterator[None]:
     """Leave no room on the disk."""
     with _of_host("full disk", host), _added([host.computer], "used_bytes", host.computer.disk_bytes):
         yield
+
+
+@contextlib.contextmanager
+def filling_disk(host: Host, room_bytes: int = 4 << 30) -> Iterator[None]:
+    """Have another program take so much of the disk that members should move away, although they can still write."""
+    used_bytes = host.computer.disk_bytes - room_bytes
+    with _of_host("filling disk", host, is_victim=False), _added([host.computer], "used_bytes", used_bytes):
+        yield
+
+
+@contextlib.contextmanager
+def overloaded(host: Host, port: int, connections_per_second: float = 100.0) -> Iterator[None]:
+    """Make each iteration of a host's service take long, while a stranger keeps connecting to one of its ports."""
+
+    def knock(ended: threading.Event) -> None:
+        while not ended.wait(kernel.chance.expovariate(connections_per_second)):
+            with socket.socket() as connection:
+                connection.settimeout(1.0)
+                connection.connect_ex((host.computer.address, port))
+
+    with _of_host("overload", host, is_victim=False), _added([host.service], "busy_seconds", BUSY_SECONDS):
+        with _in_background(knock):
+            yield
 
 
 @contextlib.contextmanager

@@ -3,17 +3,24 @@
 from __future__ import annotations
 
 import contextlib
+import signal
+import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from itertools import count
+from unittest.mock import patch
 
 import psycopg
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from deploy.control.fleet.commands import ROTATE, ROTATION_STAGE
+from deploy.server import certificates
 from journal.errors import BorealError
 from tests.simulation.fleet import faults
 from tests.simulation.fleet.clients import Client, Ledger, query, verify
 from tests.simulation.fleet.fleet import Fleet, Host, NoAnswer, retried, until
+from tests.simulation.fleet.operator_checks import answered
 from tests.simulation.fleet.system.kernel import kernel
 from tests.simulation.fleet.trace import trace
 
@@ -97,19 +104,68 @@ def rotate(fleet: Fleet) -> None:
         until(lambda: retried(lambda: fleet.any_host().ask(ROTATION_STAGE, True))[0] == "overlap", 400.0)
 
 
-def branch(fleet: Fleet, ledger: Ledger) -> None:
-    """Branch a cluster, check the branch's rows through any host as soon as one reports it, and delete it."""
-    name, wanted, began_at = f"branch{next(_numbers)}", list(ledger.acknowledged), kernel.now
+def renew_certificates(fleet: Fleet, seconds: float) -> None:
+    """Keep sending SIGHUP to the services, each of which then renews its certificate and has its nodes load that."""
+    trace.count("operation: renewals")
+    deadline = kernel.now + seconds
+    with patch.object(certificates, "RENEWAL_DAYS", certificates.NODE_DAYS + 1):
+        while kernel.now < deadline:
+            time.sleep(kernel.chance.expovariate(4.0))
+            if fleet.serving and (service := fleet.any_host().service) is not None:
+                service.signal(signal.SIGHUP)
+
+
+def together(works: Iterable[Callable[[], object]]) -> None:
+    """Run each work in a thread of its own, and wait for all."""
+    threads = [threading.Thread(target=each) for each in works]
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join()
+
+
+def call_in_parallel(fleet: Fleet, name: str, call_count: int) -> None:
+    """Tag a cluster in many calls at once, as a tool for infrastructure does, and check the tags that were accepted."""
+    trace.count("operation: parallel calls")
+    if not fleet.serving:
+        return
+    host, value, accepted = fleet.any_host(), str(next(_numbers)), {}
+    regions = fleet.call("GetNamedCluster", name=name)["regions"]
+    if not (arns := [each["arn"] for each in regions if each["region"] == host.region]):
+        return  # The witness's region has no endpoint.
+
+    def tag(key: str) -> None:
+        if answered(host, partial(host.call, "TagResource", resourceArn=arns[0], tags={key: value})) is not None:
+            accepted[key] = value
+
+    together(partial(tag, f"key{number}") for number in range(call_count))
+    found = answered(host, partial(host.call, "ListTagsForResource", resourceArn=arns[0]))
+    if found is not None and (lost := [key for key in accepted if key not in found["tags"]]):
+        trace.problem(f"{name} has lost the tags {lost}")
+
+
+def branch(fleet: Fleet, ledger: Ledger, source: str, wanted: list[int]) -> None:
+    """Branch a cluster, check its rows through every host as soon as one reports it, perhaps branch that, and delete it.
+
+    Args:
+        wanted: The orders that the source has.
+    """
+    name, began_at = f"branch{next(_numbers)}", kernel.now
     trace.count("operation: branch")
-    fleet.create(name, source=ledger.name)
-    url = fleet.url(name, next(iter(fleet.offices)))
+    was_ranged = _layout(fleet, source) == "ranged"
+    fleet.create(name, source=source)
+    urls = [each for region in list(fleet.offices)[:2] for each in _by_host(fleet, fleet.url(name, region), region)]
 
     deadline = kernel.now + OPERATION_SECONDS_MAX
     while (described := fleet.call("GetNamedCluster", name=name))["status"] == "CREATING":
         assert kernel.now < deadline, f"{name} is still being created"
         time.sleep(0.05)
     if described["status"] == "ACTIVE":
-        _verify_eventually(ledger, url, wanted)
+        if was_ranged and _layout(fleet, name) == "full":
+            trace.problem(f"the members of {name} have all tables, although those of {source} had no room for them")
+        together(partial(_verify_eventually, ledger, url, host, wanted) for url, host in urls)
+        if source == ledger.name and kernel.chance.random() < 0.3:
+            branch(fleet, ledger, name, wanted)
     elif not any(each.victims for each in faults.recent(kernel.now - began_at)):
         trace.problem(f"{name} has failed without a fault: {described['statusReason']}")
 
@@ -120,35 +176,47 @@ def branch(fleet: Fleet, ledger: Ledger) -> None:
     retried(delete, OPERATION_SECONDS_MAX)
 
 
-def _verify_eventually(ledger: Ledger, url: str, wanted: list[int]) -> None:
+def _layout(fleet: Fleet, name: str) -> str:
+    identifier = fleet.call("GetNamedCluster", name=name)["identifier"]
+    return fleet.placement(fleet.state.clusters[identifier].placement).layout
+
+
+def _by_host(fleet: Fleet, url: str, region: str) -> list[tuple[str, Host]]:
+    """Return a printed URL once for each host of its first region, with only the address of that host."""
+    name = str(conninfo_to_dict(url)["host"]).partition(",")[0]
+    hosts = fleet.hosts_in(region)
+    return [(make_conninfo(url, host=name, hostaddr=each.computer.address, port=5432), each) for each in hosts]
+
+
+def _verify_eventually(ledger: Ledger, url: str, host: Host, wanted: list[int]) -> None:
     deadline = kernel.now + OPERATION_SECONDS_MAX
-    while True:
+    while host in ledger.fleet.hosts:
         try:
-            return verify(ledger, url, wanted)
+            return verify(ledger, url, wanted, ledger.fleet.offices[host.region])
         except (psycopg.OperationalError, NoAnswer) as error:
-            assert kernel.now < deadline, f"a branch takes no client: {error}"
+            assert kernel.now < deadline, f"a branch takes no client through {host}: {error}"
             if "status is CREATING" in str(error) and not any(each.victims for each in faults.recent(10.0)):
-                trace.problem(f"a host refuses a branch that another has reported ACTIVE: {error}")
-            time.sleep(0.5)
+                trace.problem(f"{host} refuses a branch that another host has reported ACTIVE: {error}")
+            time.sleep(1.0)
 
 
 def rest(clients: list[Client], seconds: float) -> None:
     """Let the clients be idle, with or without their connections, so that their cluster sleeps and wakes."""
     trace.count("operation: rest")
-    for client in clients:
+    for client in (resting := list(clients)):
         client.is_paused, client.keeps_connection = True, kernel.chance.random() < 0.5
     time.sleep(seconds)
-    for client in clients:
+    for client in resting:
         client.is_paused = False
 
 
-def load_in_bulk(fleet: Fleet, ledger: Ledger, byte_count: int) -> None:
+def load_in_bulk(fleet: Fleet, ledger: Ledger, table: str, byte_count: int) -> None:
     """Replace the rows of a table in one large transaction. A fault may make that fail."""
     trace.count("operation: bulk load")
     region = kernel.chance.choice(list(fleet.offices)[:2])
     statement = f"""
-        CREATE TABLE IF NOT EXISTS bulk (id bigint PRIMARY KEY, body text); DELETE FROM bulk;
-        INSERT INTO bulk SELECT n, repeat(md5(n::text), 32) FROM generate_series(1, {byte_count // 1024}) n
+        CREATE TABLE IF NOT EXISTS {table} (id bigint PRIMARY KEY, body text); DELETE FROM {table};
+        INSERT INTO {table} SELECT n, repeat(md5(n::text), 32) FROM generate_series(1, {byte_count // 1024}) n
     """
     try:
         query(fleet.offices[region], fleet.url(ledger.name, region), statement)
@@ -156,12 +224,14 @@ def load_in_bulk(fleet: Fleet, ledger: Ledger, byte_count: int) -> None:
         trace(f"the bulk load has failed: {error}")
 
 
-def rush(fleet: Fleet, clients: list[Client], seconds: float) -> None:
-    """Keep a cluster's nodes in one region busy, so that it gets storage nodes and gateways, and later loses them."""
+def rush(fleet: Fleet, clients: list[Client], seconds: float) -> list[Client]:
+    """Keep a cluster's nodes in one region busy, so that it gets storage nodes and gateways, and later loses them.
+
+    Return the additional clients, which are then idle but keep their connections, like a pool.
+    """
     trace.count("operation: rush")
     ledger, region = clients[0].ledger, clients[0].region
-    crowd = [Client(ledger, region, clients[0].url, pause_seconds=0.3) for _ in range(4)]
-    clients += crowd
+    crowd = [Client(ledger, region, clients[0].url, pause_seconds=1.0) for _ in range(4)]
 
     # Enough real statements would cost too much CPU time, so the nodes only report that they are busy.
     deadline = kernel.now + seconds
@@ -170,5 +240,5 @@ def rush(fleet: Fleet, clients: list[Client], seconds: float) -> None:
         for node in fleet.running_nodes():
             node.cpu_seconds += 0.45 * (node.computer.region == region)
     for client in crowd:
-        client.stop(OPERATION_SECONDS_MAX)
-        clients.remove(client)
+        client.is_paused = client.keeps_connection = True
+    return crowd

@@ -8,17 +8,19 @@ Each seed uses only some kinds of fault and of operation, so that these meet oft
 from __future__ import annotations
 
 import contextlib
-import threading
 import time
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from functools import partial
 from typing import Any, TypeVar
 
+from deploy.control.fleet import conversion
 from deploy.server.backup.encryption import EncryptingTarget
 from deploy.server.backup.prune import read_backup, spans
 from deploy.server.backup.target import open_target
-from tests.simulation.fleet import checks, faults, operations
+from tests.simulation.fleet import checks, faults, operations, operator_checks, programs
 from tests.simulation.fleet.clients import Client, open_shop, query, verify
-from tests.simulation.fleet.fleet import EAST, REGIONS, Fleet, Host, run_on, until
+from tests.simulation.fleet.fleet import EAST, REGIONS, WAN_SECONDS, Fleet, Host, run_on, until
 from tests.simulation.fleet.system.boreal import BUCKET_URL, KMS_KEY
 from tests.simulation.fleet.system.kernel import kernel
 from tests.simulation.fleet.trace import trace
@@ -48,51 +50,98 @@ HOST_FAULTS: dict[str, Callable[[Host], faults.Block]] = {
     "frozen node": faults.frozen_node,
     "slow disk": lambda host: faults.slow_disk(host, chance.choice((0.05, 0.3, 1.5))),
     "full disk": faults.full_disk,
+    "overload": lambda host: faults.overloaded(host, chance.choice((7400, 7400, 5432))),
     "wrong clock": lambda host: faults.wrong_clock(host, chance.choice((-1, 1)) * chance.choice((2, 100, 86_400))),
     "unreachable bucket": faults.without_bucket,
     "unreachable KMS": faults.without_kms,
 }
-OPERATIONS = ("drain", "replace", "lose", "upgrade", "rotate", "branch", "rest", "bulk", "rush")
+CHANGES = ("drain", "replace", "lose", "upgrade", "rotate")
+"""What the operator does, one thing at a time."""
+ACTIVITIES = {"branch": 15, "rest": 8, "bulk": 15, "rush": 20, "calls": 15, "renew": 10, "fill": 4}
+"""What goes on concurrently, with the mean pause in seconds between two of a kind."""
+SHAPES = [(EAST,) * 3, (EAST,) * 4, (EAST,) * 4, (EAST,) * 5, REGIONS, REGIONS, REGIONS + REGIONS[:2]]
+LARGE_BYTES = 256 << 10
 
 
-def _some(choices: Sequence[Choice], count_max: int) -> list[Choice]:
-    return chance.sample(choices, chance.randint(1, count_max))
+def _some(choices: Sequence[Choice], count_min: int, count_max: int) -> list[Choice]:
+    return chance.sample(choices, chance.randint(count_min, count_max))
 
 
-def _deploy() -> Fleet:
-    regions = chance.choice([(EAST,) * 3, (EAST,) * 4, (EAST,) * 5, REGIONS, REGIONS, REGIONS + REGIONS[:2]])
-    settings: dict[str, Any] = {
-        "idle_seconds": IDLE_SECONDS,
-        "host_lost_seconds": chance.choice((15, 15, 600)),
-        "grow_seconds": 3,
-        "shrink_seconds": 8,
-        "backup_target": chance.choice(("", BUCKET_URL)),
-        "kms_key": chance.choice(("", "", KMS_KEY)),
-        "cluster_settings": {"journal_segment_bytes": chance.choice((256 << 10, 4 << 20))},
-    }
-    has_dns, scale = chance.random() < 0.5, chance.choice((0.1, 1, 1, 2))
-    trace(f"deploying {regions} with {settings}, {'DNS' if has_dns else 'no DNS'} and {scale} times the usual delay")
-    return Fleet(*regions, wan_seconds=[scale * each for each in (0.08, 0.06, 0.1)], has_dns=has_dns, **settings)
+@dataclass(frozen=True)
+class Plan:
+    """What a seed has chosen for its run.
+
+    Attributes:
+        is_large: The cluster outgrows its members, which then give up their tables.
+        wan_scale: The factor for the usual delay between regions.
+        striker_count: How many faults can overlap.
+        copy_seconds_max: See `programs.copy_seconds_max`.
+    """
+
+    regions: tuple[str, ...]
+    is_large: bool
+    has_dns: bool
+    wan_scale: float
+    settings: dict[str, Any]
+    fault_kinds: list[str]
+    fault_pause_seconds: float
+    striker_count: int
+    changes: list[str]
+    activities: list[str]
+    hiccup_seconds: float
+    copy_seconds_max: float
+    sale_share: float
+
+    @classmethod
+    def draw(cls) -> Plan:
+        """Return the plan for the kernel's seed."""
+        regions = chance.choice(SHAPES)
+        is_large = regions != REGIONS and chance.random() < 0.4  # Ranges need two zones in a region.
+        settings = {
+            "idle_seconds": IDLE_SECONDS,
+            "host_lost_seconds": chance.choice((15, 15, 600)),
+            "grow_seconds": 3,
+            "shrink_seconds": 8,
+            "backup_target": BUCKET_URL if is_large else chance.choice(("", "", BUCKET_URL)),
+            "kms_key": chance.choice(("", "", KMS_KEY)),
+            "cluster_settings": {"journal_segment_bytes": chance.choice((256 << 10, 4 << 20))},
+        }
+        return cls(
+            regions,
+            is_large,
+            has_dns=chance.random() < 0.5,
+            wan_scale=chance.choice((0.1, 1, 1, 2)),
+            settings=settings,
+            fault_kinds=_some([*LINK_FAULTS, *HOST_FAULTS], 2, 6),
+            fault_pause_seconds=chance.choice((2, 8)),
+            striker_count=chance.choice((0, 0, 1, 1, 2, 3)),
+            changes=_some(CHANGES, 0, 2),
+            activities=_some(list(ACTIVITIES), 2, 4),
+            hiccup_seconds=chance.choice((0.01, 0.05, 0.2)),
+            copy_seconds_max=chance.choice((0, 10)),
+            sale_share=chance.choice((0.0, 0.2)),
+        )
 
 
 class Run:
-    """The threads that act on one fleet. `busy` are the hosts that a fault or an operation has taken for itself."""
+    """The threads that act on one fleet.
+
+    Attributes:
+        busy: The hosts that a fault or an operation has taken for itself.
+        pool: Clients that have become idle for good, and keep their connections.
+    """
 
     def __init__(self, fleet: Fleet, clients: list[Client]) -> None:
         self.fleet, self.clients, self.ledger = fleet, clients, clients[0].ledger
         self.busy: set[Host] = set()
+        self.pool: list[Client] = []
         self.ends_at = kernel.now + FAULT_SECONDS
 
-    def repeat(self, act: Callable[[str], None], kinds: Sequence[str], pause_seconds: float) -> threading.Thread:
-        """Start a thread that keeps acting until the faults end."""
-
-        def run() -> None:
-            while (seconds := chance.expovariate(1 / pause_seconds)) < self.ends_at - kernel.now:
-                time.sleep(seconds)
-                act(chance.choice(kinds))
-
-        (thread := threading.Thread(target=run)).start()
-        return thread
+    def repeat(self, act: Callable[[str], None], kinds: Sequence[str], pause_seconds: float) -> None:
+        """Keep acting until the faults end."""
+        while kinds and (seconds := chance.expovariate(1 / pause_seconds)) < self.ends_at - kernel.now:
+            time.sleep(seconds)
+            act(chance.choice(kinds))
 
     def _path(self) -> faults.Path:
         fleet = self.fleet
@@ -135,44 +184,73 @@ class Run:
                 operations.lose_host(fleet, host)  # One that is lost during a repair could take the quorum with it.
 
     def use(self, kind: str) -> None:
-        """Carry out one operation of the tenant."""
+        """Carry out one of the `ACTIVITIES`."""
+        fleet, ledger = self.fleet, self.ledger
         if kind == "branch":
-            operations.branch(self.fleet, self.ledger)
+            operations.branch(fleet, ledger, ledger.name, list(ledger.acknowledged))
         elif kind == "rest":
             operations.rest(self.clients, IDLE_SECONDS + chance.expovariate(0.2))
         elif kind == "bulk":
-            operations.load_in_bulk(self.fleet, self.ledger, chance.choice((50_000, 500_000)))
+            operations.load_in_bulk(fleet, ledger, "bulk", chance.choice((50_000, 500_000)))
+        elif kind == "rush":
+            for client in self.pool:
+                client.stop(operations.OPERATION_SECONDS_MAX)
+            self.pool = operations.rush(fleet, self.clients, chance.uniform(10, 30))
+        elif kind == "calls":
+            operations.call_in_parallel(fleet, ledger.name, chance.choice((4, 40)))
+        elif kind == "renew":
+            operations.renew_certificates(fleet, chance.uniform(5, 20))
         else:
-            operations.rush(self.fleet, self.clients, chance.uniform(10, 40))
+            with faults.filling_disk(chance.choice(fleet.hosts)):
+                time.sleep(chance.uniform(1, 10))
 
 
-def run_seed() -> None:
-    """Do the run for the kernel's seed."""
-    fleet = _deploy()
-    identifier, clients = open_shop(fleet, pause_seconds=0.3, sale_share=chance.choice((0.0, 0.2)))
+def run_seed(**overrides: Any) -> None:
+    """Do the run for the kernel's seed, with other values for some fields of its `Plan`."""
+    trace(str(plan := replace(Plan.draw(), **overrides)))
+    wan_seconds = [plan.wan_scale * each for each in WAN_SECONDS]
+    fleet = Fleet(*plan.regions, wan_seconds=wan_seconds, has_dns=plan.has_dns, **plan.settings)
+    identifier, clients = open_shop(fleet, pause_seconds=0.5, sale_share=plan.sale_share)
     fleet.settle()
+    programs.copy_seconds_max = plan.copy_seconds_max
+    if plan.is_large:
+        # A quarter of a disk would cost too much CPU time.
+        vars(conversion)["DISK_PARTS"] = fleet.hosts[0].computer.disk_bytes // LARGE_BYTES
+        operations.load_in_bulk(fleet, clients[0].ledger, "catalog", LARGE_BYTES)
+
     checks.watch_liveness(fleet, clients)
     checks.watch_status(fleet, clients)
+    operator_checks.watch_calm(clients)
+    operator_checks.watch_descriptions(fleet, clients[0].ledger.name)
+    operator_checks.watch_moves(fleet)
 
     run = Run(fleet, clients)
-    fault_kinds, pause_seconds = _some([*LINK_FAULTS, *HOST_FAULTS], 5), chance.choice((2, 8))
-    with faults.hiccups(fleet, chance.choice((0.01, 0.05, 0.2))):
-        threads = [run.repeat(run.strike, fault_kinds, pause_seconds) for _ in range(chance.choice((0, 1, 1, 2, 3)))]
-        threads.append(run.repeat(run.operate, _some(OPERATIONS[:5], 2), 8))
-        threads.append(run.repeat(run.use, _some(OPERATIONS[5:], 3), 5))
-        for thread in threads:
-            thread.join()
+    works = [partial(run.repeat, run.strike, plan.fault_kinds, plan.fault_pause_seconds)] * plan.striker_count
+    works += [partial(run.repeat, run.use, [kind], ACTIVITIES[kind]) for kind in plan.activities]
+    with faults.hiccups(fleet, plan.hiccup_seconds):
+        operations.together([*works, partial(run.repeat, run.operate, plan.changes, 8)])
 
     trace("all faults and operations have ended")
-    _check_end(fleet, identifier, clients)
+    _check_end(fleet, identifier, clients, run.pool)
 
 
-def _check_end(fleet: Fleet, identifier: str, clients: list[Client]) -> None:
-    """Check that the fleet heals, has every commit, lets the cluster sleep, and can restore it."""
+def _check_end(fleet: Fleet, identifier: str, clients: list[Client], pool: list[Client]) -> None:
+    """Check that the fleet heals, has every commit, lets the cluster sleep and wake, and can restore it."""
     fleet.settle(HEAL_SECONDS_MAX)
-    ledger, healed_at = clients[0].ledger, kernel.now
+    ledger = clients[0].ledger
+    _require_commits(clients)
+
+    # Connections that are only open must not keep a cluster awake.
     for client in clients:
-        until(lambda: client.commits[-1].began_at > healed_at, 30.0, f"{client} does not commit")  # noqa: B023
+        client.is_paused, client.keeps_connection = True, chance.random() < 0.5
+    is_asleep = lambda: not fleet.call("GetNamedCluster", name=ledger.name)["isAwake"]  # noqa: E731
+    until(is_asleep, SLEEP_SECONDS_MAX, "a cluster whose clients are idle does not sleep")
+    time.sleep(chance.expovariate(0.5))
+    for client in clients:
+        client.is_paused = False
+    _require_commits(clients)
+
+    for client in (*clients, *pool):
         client.stop()
     for region in list(fleet.offices)[:2]:
         verify(ledger, fleet.url(ledger.name, region), ledger.acknowledged)
@@ -194,3 +272,9 @@ def _check_end(fleet: Fleet, identifier: str, clients: list[Client]) -> None:
             return max([each.last for each in spans(listing)], default=0)
 
         until(lambda: archived_position() >= position, 120.0, "the backup lacks commits")
+
+
+def _require_commits(clients: list[Client]) -> None:
+    since = kernel.now
+    for client in clients:
+        until(lambda: client.commits[-1].began_at > since, 30.0, f"{client} does not commit")  # noqa: B023

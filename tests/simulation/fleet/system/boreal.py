@@ -30,6 +30,8 @@ BUCKET_ADDRESS, KMS_ADDRESS = "10.9.0.1", "10.9.0.2"
 BUCKET_URL = "s3://backups"
 KMS_KEY = "vault:transit/boreal"
 SERVICE_SECONDS_MAX = 10.0
+OPEN_SECONDS = 0.01
+"""The mean time between two files that OpenSSL opens, on a loaded machine."""
 
 scratch: list[Path] = []
 """The directory of the run."""
@@ -171,7 +173,15 @@ def _install_certificates() -> None:
         context.verify_flags |= _NO_CHECK_TIME  # OpenSSL has only the real clock.
         return wrap(context, *arguments, **options)
 
-    wrap = ssl.SSLContext.wrap_bio
+    def load_cert_chain(context: ssl.SSLContext, certificate_file: Path | str, key_file: Path | str) -> None:
+        # OpenSSL opens a file for the certificate and again for the key, and other processes run in between.
+        content = Path(certificate_file).read_bytes()
+        kernel.sleep(kernel.chance.expovariate(1 / OPEN_SECONDS))
+        (opened := scratch[0] / "certificate.pem").write_bytes(content)
+        load(context, opened, key_file)
+
+    wrap, load = ssl.SSLContext.wrap_bio, ssl.SSLContext.load_cert_chain
+    type.__setattr__(ssl.SSLContext, "load_cert_chain", load_cert_chain)
     type.__setattr__(ssl.SSLContext, "wrap_bio", wrap_bio)
     type.__setattr__(CertificateBuilder, "sign", partialmethod(CertificateBuilder.sign, ecdsa_deterministic=True))
     vars(ec)["generate_private_key"] = lambda curve: ec.derive_private_key(int.from_bytes(os.urandom(31)) + 1, curve)

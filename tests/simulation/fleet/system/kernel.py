@@ -69,6 +69,7 @@ class Process:
         on_exit: Callbacks that release what the kernel would, in order of registration.
         on_signal: Its handlers, by signal number.
         variables: Its values of `Kernel.process_variables`.
+        busy_seconds: What it takes for each step beyond `Computer.step_seconds`.
     """
 
     def __init__(
@@ -77,7 +78,7 @@ class Process:
         assert computer.is_powered
         self.computer, self.name, self.pid = computer, name, next(kernel.pids)
         self.status: int | None = None
-        self.cpu_seconds = 0.0
+        self.cpu_seconds = self.busy_seconds = 0.0
         self.on_exit: dict[object, Callable[[], object]] = {}
         self.on_signal: dict[int, Callable[[], object]] = {}
         self.before_wait: list[Callable[[], None]] = []
@@ -159,7 +160,8 @@ class Thread:
 
     def wake(self) -> None:
         """Let the thread run after one step, unless it is due sooner. It must check what it was waiting for."""
-        at = kernel.now + self.process.computer.step_seconds * (0.2 + 1.6 * kernel.chance.random())
+        seconds = self.process.computer.step_seconds + self.process.busy_seconds
+        at = kernel.now + seconds * (0.2 + 1.6 * kernel.chance.random())
         if at < self.due_at:
             self.due_at = at
             heappush(kernel.timers, (at, next(kernel.order), self))
