@@ -89,6 +89,11 @@ class Slowness:
     # ---- queries ----------------------------------------------------------------------------------------------------
 
     @property
+    def has_slow_disk(self) -> bool:
+        """Return whether this member's own disk counts as slow."""
+        return self._disk.is_slow
+
+    @property
     def should_hand_over(self) -> bool:
         """Return whether this member, as the leader, delays commits that another member would not."""
         # A disk that has recovered, or is idle, delays no commit. A flapping link may fail again at any time.

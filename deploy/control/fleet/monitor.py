@@ -223,6 +223,6 @@ class FleetMonitor(Monitor):
             for node in voters
         )
         is_degraded = count < len(placement.slots) or lacks_replicas(placement, self._links.is_up, self._loads.of)
-        if 2 * count <= len(voters):
+        if 2 * count <= len(voters) or not self._loads.is_available(placement):
             return "unavailable"
         return "degraded" if is_degraded else "healthy"

@@ -201,7 +201,8 @@ class Proxy:
             # A working node in another region is better than one in this region that does not work.
             load = self._loads.of(node)
             is_down = self._routes.is_impaired(node.host) or self._loads.is_behind(node, nodes)
-            tier = is_down, node.slot.cluster != identifier, needs_gateway and node.slot.role == "full", node.is_standby
+            is_far, is_fallback = node.slot.cluster != identifier, needs_gateway and node.slot.role == "full"
+            tier = is_down, is_far, load.has_slow_disk, is_fallback, node.is_standby
 
             # Within a tier, a weighted random order spreads the clients.
             if self._is_preferred(node, nodes):

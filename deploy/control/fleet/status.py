@@ -11,6 +11,7 @@ import asyncio
 import contextlib
 from collections.abc import Collection
 
+from deploy.control import machine
 from deploy.control.fleet import restoration
 from deploy.control.fleet.clocks import wrong_clocks
 from deploy.control.fleet.commands import HostStatus
@@ -36,6 +37,8 @@ CUT_OFF = (
     "this host cannot reach a majority of the fleet, so either it is cut off or most hosts are down; ask a host "
     "elsewhere before you change anything"
 )
+ELECTION_SECONDS = 3.0
+"""For this long a host that has been ready is asked again before it counts as behind."""
 _LISTED_MAX = 3
 _UNAVAILABLE, _DEGRADED, _EXPOSED, _MOVING, _OUTDATED = _FINDINGS = (
     "no node can commit",
@@ -71,10 +74,11 @@ class StatusJudge:
         hosts = await asyncio.gather(*[self._ask(each, problems) for each in ordered])
 
         # The answers may have taken long, so the states are decided together, from one set of presences.
+        # However healthy its host is, a node is not ready without a quorum, or without a good link to its leader.
         has_failed_cluster = is_system_down or any(map(self._is_unavailable, state.placements.values()))
-        slow = self._slow_hosts()
+        slow, link_ends = self._slow_hosts() | self._slow_disks(), set().union(*self._bad_links())
         for each in hosts:
-            self._decide_state(each, slow, has_failed_cluster=has_failed_cluster)
+            self._decide_state(each, slow, has_other_cause=has_failed_cluster or each.host.name in link_ends)
         if not self._has_majority:
             return hosts, self.problems()
 
@@ -101,6 +105,7 @@ class StatusJudge:
         if self._repair.is_paused:
             problems.append("repairs are paused, because a third of the hosts are silent; drain those that are lost")
         problems += filter(None, [drain_obstacle(state, name) for name, it in state.hosts.items() if it.is_draining])
+        problems += [f"host {name} is slow: its disk delays commits" for name in sorted(self._slow_disks())]
         problems += restoration.problems(state) + wrong_clocks(links) + self._network_problems()
         return problems + self._cluster_problems(excused, names_clusters=names_clusters)
 
@@ -121,7 +126,7 @@ class StatusJudge:
             if full_disk := await links.call(host.name, FULL_DISK, True):
                 problems.append(f"host {host.name}: {full_disk}")
                 status.state = "full"
-            if await links.call(host.name, IS_READY, True) and not full_disk:
+            if await self._is_ready(host.name) and not full_disk:
                 status.state = "up"
             status.warnings = await links.call(host.name, WARNINGS, True)
             problems += await links.call(host.name, DIFFERENCES, True)
@@ -134,8 +139,22 @@ class StatusJudge:
         problems += [f"host {host.name}: {each}" for each in scrub_problems(status.scrub)]
         return status
 
-    def _decide_state(self, status: HostStatus, slow: Collection[str], *, has_failed_cluster: bool) -> None:
-        """Correct the state from `_ask` by what the other hosts know."""
+    async def _is_ready(self, name: str) -> bool:
+        """Ask whether all nodes of a host are ready. Raise Unavailable."""
+        links, deadline = self._links, machine.monotonic() + ELECTION_SECONDS
+        while not await links.call(name, IS_READY, True):
+            # No node is ready during an election, which is not its host's fault.
+            if machine.monotonic() > deadline or name not in links.present or not links.present[name].has_been_ready:
+                return False
+            await asyncio.sleep(ELECTION_SECONDS / 6)
+        return True
+
+    def _decide_state(self, status: HostStatus, slow: Collection[str], *, has_other_cause: bool) -> None:
+        """Correct the state from `_ask` by what the other hosts know.
+
+        Args:
+            has_other_cause: A problem that the status reports anyway can keep this host's nodes from being ready.
+        """
         name, present = status.host.name, self._links.present
         if (presence := present.get(name)) is None:
             # This host's own failure to reach one proves nothing about it.
@@ -149,10 +168,14 @@ class StatusJudge:
             status.state = "starting"
         elif name in slow:
             status.state = "slow"
-        elif status.state == "behind" and has_failed_cluster:
-            status.state = "unknown"  # No node of a cluster without a quorum is ready, however healthy its host is.
+        elif status.state == "behind" and has_other_cause:
+            status.state = "unknown"
         elif status.state == "up" and (not presence.has_space or status.node_count >= status.host.nodes_max):
             status.state = "full"
+
+    def _slow_disks(self) -> set[str]:
+        """Return the hosts on which a member's disk is slow, compared with those of its cluster's majority."""
+        return {name for name, loads in self._loads.by_host.items() if any(it.has_slow_disk for it in loads.values())}
 
     # ── links ──────────────────────────────────────────────────────────────────────────────────────────────────────
 

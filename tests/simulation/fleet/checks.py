@@ -162,12 +162,19 @@ def suffering(client: Client, since: float) -> str:
 
 def blamed(fleet: Fleet, status: FleetStatus) -> list[Host]:
     """Return the hosts that a status reports as faulty, by their state, their name or their region."""
-    text = " ".join(status.problems)
+    # A sentence about a link is right if the fault is at either end.
+    links = [each for each in status.problems if each.startswith("the network between")]
+    true = [each for each in links if any(_is_suspect(host) for host in _named(fleet, each))]
+    text = " ".join(each for each in status.problems if each not in true)
     down = {each.host.name for each in status.hosts if each.state in ("silent", "lost", "slow", "behind")}
     regions = {region for region in fleet.offices if region in text}
     return [each for each in fleet.hosts if each.name and (each.name in down or each.name in text)] + [
         fleet.hosts_in(region)[0] for region in regions if not any(map(_is_suspect, fleet.hosts_in(region)))
     ]
+
+
+def _named(fleet: Fleet, sentence: str) -> list[Host]:
+    return [each for each in fleet.hosts if each.region in sentence or (each.name and each.name in sentence)]
 
 
 def _is_suspect(host: Host) -> bool:

@@ -154,9 +154,9 @@ def _load() -> None:
     modules = [each for name, each in sys.modules.items() if name.startswith(_HASHED_PACKAGES)]
     for module in modules:
         for kind in vars(module).values():
-            if isinstance(kind, type) and kind.__module__ == module.__name__ and kind.__dictoffset__:
-                if kind.__hash__ is object.__hash__:
-                    standard_library.hash_by_age(kind)
+            is_own_class = isinstance(kind, type) and kind.__module__ == module.__name__
+            if is_own_class and kind.__dictoffset__ and kind.__hash__ is object.__hash__:
+                standard_library.hash_by_age(kind)
     gc.freeze()
 
 

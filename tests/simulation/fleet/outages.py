@@ -78,6 +78,10 @@ class Figures(NamedTuple):
     slow_seconds: float
     median_seconds: float
 
+    def __str__(self) -> str:
+        region, slow = "struck" if self.is_struck else "other", f"slow for {self.slow_seconds:4.1f} s"
+        return f"{region:6} gap {self.gap_seconds:4.1f} s, {slow}, then {self.median_seconds:.2f} s"
+
 
 def leader_region(fleet: Fleet, identifier: str) -> str:
     """Return the region of a running cluster's leader."""
@@ -132,11 +136,7 @@ def main() -> None:
         for role in options.roles:
             arguments = {"kind": kind, "role": role, "hosts_per_region": options.hosts}
             result = simulate(Order(f"{__spec__.name}:measure", options.seed, arguments, is_printed=options.trace))
-            cells = [
-                f"{'struck' if each[0] else 'other':6} gap {each[1]:4.1f} s, slow for {each[2]:4.1f} s, then {each[3]:.2f} s"
-                for each in sorted(result.value or ())
-            ]
-            print(f"{kind:36} {role:8}", *cells, *result.problems[:1], sep=" | ", flush=True)
+            print(f"{kind:36} {role:8}", *sorted(result.value or ()), *result.problems[:1], sep=" | ", flush=True)
 
 
 if __name__ == "__main__":

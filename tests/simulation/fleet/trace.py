@@ -16,7 +16,7 @@ class Trace:
 
     Attributes:
         hidden: A text that differs between runs, and is left out of the lines.
-        is_printed: Whether each line is also printed at once.
+        is_printed: Whether each line is also printed immediately.
     """
 
     def __init__(self) -> None:

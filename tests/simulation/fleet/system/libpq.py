@@ -3,8 +3,8 @@
     libpq ◀── a real socket pair ──▶ Bridge ◀── a simulated connection ──▶ the server
 
 libpq makes its own system calls. It is told to connect to a real port that nothing reads, and its descriptor is then
-replaced with one end of a socket pair. Bytes cross the pair at once, so no real time is involved. TLS, SCRAM, the
-attempts on several hosts and the timeouts in a URL thus work as they do for users.
+replaced with one end of a socket pair. Bytes cross the pair immediately, so no real time is involved. TLS, SCRAM,
+the attempts on several hosts and the timeouts in a URL thus work as they do for users.
 """
 
 from __future__ import annotations
