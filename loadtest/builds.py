@@ -18,6 +18,8 @@ from loadtest.cpu_time import cpu_time_seconds
 from loadtest.target import Target
 
 ROOT = Path(__file__).parent.parent
+RELEASE_0_2_0 = "e8ec60f4"
+"""The commit of release 0.2.0. Not every clone has its tag."""
 IDLE_LOOK_SECONDS = 0.6
 """Sampling interval for idle detection. It exceeds the pause between two steps of a node's background work."""
 IDLE_CPU_SHARE = 0.05

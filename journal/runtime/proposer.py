@@ -159,6 +159,7 @@ class Proposer:
         """Record a frame of the present term, and reject the proposals that it asks about if theirs have been lost."""
         arrivals = self._arrivals.get(name)
         if arrivals is None or arrivals.term != message.term:
+            self._arrivals = {peer: each for peer, each in self._arrivals.items() if each.term == message.term}
             arrivals = self._arrivals[name] = Arrivals(message.term)
         arrivals.note(message.number)
 

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from loadtest.builds import checkout
+from loadtest.builds import RELEASE_0_2_0, checkout
 from tests.cluster.test_moving_consumer import value_of, wait_until
 from tests.deploy.control.fleet.fleets import EAST, Fleet, boreal, until
 from tests.deploy.kept import ASKED, MADE, SMALL
@@ -118,7 +118,7 @@ def test_a_fleet_from_before_the_first_release(tmp_path: Path, capfd: pytest.Cap
         fleet.stop(2)
         ports = ("--pg-port", 0, "--api-port", 0)
         assert "release 0.2.0 first" in boreal("serve", "--config", fleet.config(2), *ports, status=1)
-        with checkout("v0.2.0") as first_release, chdir(first_release):
+        with checkout(RELEASE_0_2_0) as first_release, chdir(first_release):
             fleet.start(2)
             until(lambda: REFUSAL in capfd.readouterr().err)
             for number in range(3):

@@ -31,7 +31,7 @@ from journal import process_time
 from journal.durable_files import replace_file
 from journal.runtime.host import SystemClock
 from journal.trusted_time import TrustedClock
-from loadtest.builds import checkout
+from loadtest.builds import RELEASE_0_2_0, checkout
 from tests.cluster.shifted_clock import EXPIRED
 from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Fleet, boreal, until
 from tests.deploy.control.service.aws import Service, cluster_command, fetch
@@ -275,7 +275,7 @@ def test_peers_of_the_previous_release_outvote_a_clock(tmp_path: Path) -> None:
     new, old, _ = cluster.members
     new.settings["faults_file"] = str(tmp_path / "faults.json")
     skew(new, 0)
-    with checkout("v0.2.0") as previous:
+    with checkout(RELEASE_0_2_0) as previous:
         for member in cluster.members[1:]:
             member.checkout = previous
         with cluster:

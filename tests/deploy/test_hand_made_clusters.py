@@ -18,7 +18,7 @@ import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
-from loadtest.builds import checkout
+from loadtest.builds import RELEASE_0_2_0, checkout
 from loadtest.target import foreign_environment
 from tests.deploy.control.fleet.fleets import EAST, Fleet
 from tests.docs.transcript import code_blocks
@@ -52,7 +52,7 @@ def documented_commands() -> list[str]:
 
 @pytest.fixture(scope="module")
 def previous_release() -> Iterator[Path]:
-    with checkout("v0.2.0") as tree:
+    with checkout(RELEASE_0_2_0) as tree:
         yield tree
 
 

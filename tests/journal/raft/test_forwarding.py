@@ -21,7 +21,7 @@ import pytest
 
 from journal.event import Fragment, Outcome, Proposal, Verdict, Write, encode_proposal
 from journal.proposals.pending import Waiting
-from journal.raft.forwarding import Forwarder, unpack
+from journal.raft.forwarding import Arrivals, Forwarder, unpack
 from journal.raft.messages import Forward, Refusal, SideMessage
 from journal.runtime.replica import Replica
 from journal.settings import ReplicaSettings
@@ -190,6 +190,31 @@ def hold(replica: Replica, kind: type) -> asyncio.Queue[Callable[[], None]]:
         held.put_nowait(partial(deliver, name, message)) if isinstance(message, kind) else deliver(name, message)
     )
     return held
+
+
+def test_a_proposal_that_is_lost_on_its_way_is_rejected_while_the_leader_stays() -> None:
+    async def work(cluster: Cluster) -> None:
+        follower, leader = (await cluster.followers())[0], await cluster.leader()
+        deliver, frames = leader.transport.on_side_message, hold(leader, Forward)
+        lost = asyncio.ensure_future(follower.submit(put(1, 0, b"lost")))
+        await frames.get()
+        leader.transport.on_side_message = deliver
+
+        assert "lost with a connection" in (await lost).reason
+        assert (await lost).outcome is Outcome.NOT_LEADER
+        assert (await follower.submit(put(1, 0, b"lost"))).position == 1
+
+    three(work)
+
+
+def test_only_a_skipped_frame_of_the_present_process_is_lost() -> None:
+    arrivals = Arrivals(term=1)
+    for number in (1, 2, 5, 7):
+        arrivals.note(number)
+    assert [number for number in range(1, 10) if arrivals.is_lost(number)] == [3, 4, 6]
+
+    arrivals.note(2)  # The follower has restarted, and its first frame is lost.
+    assert [number for number in range(1, 10) if arrivals.is_lost(number)] == [1]
 
 
 @pytest.mark.parametrize("item", ["proposal", "fragment"])

@@ -1,6 +1,6 @@
 """Measures each kind of fault on its own: how long clients with the printed URL go without a commit, or with slow ones.
 
-    python -m tests.simulation.fleet.outages     prints the table in docs/reference/availability.md
+    python -m tests.simulation.fleet.outages     prints the figures in docs/internals/measurements.md
 
 A case is a fault, and the role of the region that it strikes. Both SQL regions have a client.
 """

@@ -30,7 +30,7 @@ from deploy.control.fleet.state import GENERATION_SHIFT, Slot, State
 from deploy.control.fleet.trust import Trust
 from deploy.control.service.recovery_points import POINTS, RecoveryPoint
 from deploy.control.service.settings import ServiceSettings
-from loadtest.builds import checkout
+from loadtest.builds import RELEASE_0_2_0, checkout
 from loadtest.target import foreign_environment, free_ports
 from tests.deploy.control.fleet.fleets import EAST, OHIO, Fleet, boreal, until
 from tests.deploy.control.fleet.one_host import context_with
@@ -211,7 +211,7 @@ def test_hosts_join_a_running_service(tmp_path: Path, ports: dict[str, int]) -> 
 
 @pytest.mark.release
 def test_a_service_of_the_first_release_becomes_a_fleet(tmp_path: Path, ports: dict[str, int]) -> None:
-    with checkout("v0.2.0") as previous, chdir(previous), Service(tmp_path, **ports) as service:
+    with checkout(RELEASE_0_2_0) as previous, chdir(previous), Service(tmp_path, **ports) as service:
         shop = create_shop(service)
         assert not (service.directory / "fleet.key").exists()
     with Service(tmp_path, **ports) as service:
@@ -222,7 +222,7 @@ def test_a_service_of_the_first_release_becomes_a_fleet(tmp_path: Path, ports: d
 
 @pytest.mark.release
 def test_a_service_of_the_first_release_joins_a_fleet(tmp_path: Path) -> None:
-    with checkout("v0.2.0") as previous, chdir(previous), Service(tmp_path / "1") as service:
+    with checkout(RELEASE_0_2_0) as previous, chdir(previous), Service(tmp_path / "1") as service:
         shop = create_shop(service)
     with Fleet(tmp_path, *[EAST] * 3) as fleet:
         check_rows(shop, cluster_command(fleet.data(0), "url", "shop", "--new-password"))
@@ -249,7 +249,7 @@ def test_a_lost_state_is_rebuilt_from_the_clusters_and_the_region_can_change(
 def test_a_rotation_on_one_host_ends_the_old_password_and_ca(tmp_path: Path, has_random_ca: bool) -> None:
     with ExitStack() as earlier:
         if has_random_ca:
-            earlier.enter_context(chdir(earlier.enter_context(checkout("v0.2.0"))))
+            earlier.enter_context(chdir(earlier.enter_context(checkout(RELEASE_0_2_0))))
         with Service(tmp_path, pg_port=(port := free_ports(1)[0])) as service:
             shop = create_shop(service)
     with Service(tmp_path, pg_port=port) as service:

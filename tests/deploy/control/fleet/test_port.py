@@ -10,6 +10,7 @@ from unittest.mock import MagicMock
 import pytest
 
 from deploy.control.fleet.port import FleetPort
+from tests.deploy.control.fleet.one_host import context_with
 
 
 def test_a_backlog_takes_few_iterations(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -17,7 +18,7 @@ def test_a_backlog_takes_few_iterations(monkeypatch: pytest.MonkeyPatch) -> None
 
     async def count_iterations() -> int:
         tasks, count = MagicMock(), 0
-        accepting = asyncio.create_task(FleetPort({}, str, MagicMock(), tasks).accept(listening))
+        accepting = asyncio.create_task(FleetPort(context_with(tasks=tasks), {}, str).accept(listening))
         while tasks.spawn.call_count < 100:
             count += 1
             await asyncio.sleep(0)

@@ -17,7 +17,7 @@ from deploy.control.fleet.links import Links, Presence
 from deploy.control.fleet.loads import Loads
 from deploy.control.fleet.proxy import Proxy
 from deploy.control.fleet.state import Node, Placement, Slot
-from deploy.control.service.channel import NodeLoad
+from deploy.control.service.channel import Evacuate, NodeLoad
 from deploy.control.service.clusters import Cluster
 from tests.deploy.control.fleet.one_host import context_with
 
@@ -36,6 +36,8 @@ NODES = (*map(Node, (1, 2, 3), ("voter", "peer", "witness"), SLOTS), Node(4, "st
         ("unused", 10, "voter standby peer"),
         ("heard by others", None, "standby peer"),
         ("region cut off", None, "peer voter standby"),
+        ("bad link", None, "standby peer voter"),
+        ("slow disk", None, "standby voter peer"),
     ],
 )
 def test_decisions(monkeypatch: pytest.MonkeyPatch, situation: str, takeover_seconds: int | None, route: str) -> None:
@@ -53,8 +55,10 @@ def test_decisions(monkeypatch: pytest.MonkeyPatch, situation: str, takeover_sec
     loads._note("peer", {"o": NodeLoad(is_ready=True)})
     if situation not in ("dead", "heard by others"):
         links.present["voter"] = replace(presence, is_stopping=situation == "stopping")
-        loads._note("voter", {"e": NodeLoad(is_ready=own.is_ready and situation != "not ready")})
-    context = context_with(state=state, links=links, tasks=tasks, loads=loads)
+        is_ready = own.is_ready and situation != "not ready"
+        loads._note("voter", {"e": NodeLoad(is_ready=is_ready, has_slow_disk=situation == "slow disk")})
+    routes = Mock(late=set(), is_impaired=lambda host: (host, situation) == ("voter", "bad link"))
+    context = context_with(state=state, links=links, tasks=tasks, loads=loads, routes=routes)
     loop = takeover.Takeover(context, Mock())
     for seconds in (0, 9, 10, 100):
         clock.return_value = seconds
@@ -65,5 +69,12 @@ def test_decisions(monkeypatch: pytest.MonkeyPatch, situation: str, takeover_sec
         return Proxy(context, Mock())
 
     proxy = asyncio.run(new_proxy())
-    assert proxy._is_replaced(NODES[0]) == (situation == "not ready")
+    assert proxy._is_replaced(NODES[0]) == (situation == "bad link")
     assert [node.host for node in proxy._nodes("e")] == route.split()
+
+    # The clients of a node that is not ready are sent on by its own host, whichever host they have come through.
+    links.name = "voter"
+    orders = {"not ready": Evacuate(may_move=True), "region cut off": Evacuate(may_move=False)}
+    if situation in orders:
+        assert proxy._evacuation("e", NodeLoad(is_stranded=True)) == orders[situation]
+        assert proxy._evacuation("e", NodeLoad()) is None, "a node that is only waking or busy keeps them"

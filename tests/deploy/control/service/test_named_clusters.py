@@ -136,9 +136,9 @@ def test_the_drivers_accept_the_timeouts_of_a_url(service: Service, tmp_path: Pa
             return tuple(own.getsockopt(socket.IPPROTO_TCP, option) for option in options)
 
     with psycopg.connect(url) as session:
-        assert limits_of(session.fileno()) == (10_000, 5, 1)
+        assert limits_of(session.fileno()) == (4000, 2, 1)
     with closing(Client(from_parameters(parse_url(url)))) as client:
-        assert limits_of(client.pgconn.socket) == (10_000, 5, 1)
+        assert limits_of(client.pgconn.socket) == (4000, 2, 1)
     for driver in ("psycopg", "psycopg2"):
         engine = sqlalchemy.create_engine(url.replace("://", f"+{driver}://"), poolclass=sqlalchemy.NullPool)
         with engine.connect() as connection:
