@@ -91,8 +91,10 @@ def _clone_backup(order: CloneOrder, config: Config) -> RangeSource | None:
     if order.share is not None:
         restore_share(saved, config, *order.share)
         return None
-    require_mark(saved)
+
+    # A source that has itself just been cloned writes the mark only with its first upload.
     point = _await_upload(order, saved) if order.source_directory else RestorePoint()
+    require_mark(saved)
 
     def restore_by_range(listing: Listing) -> RangeSource | None:
         planned = plan_or_base(listing, point, is_recent=True, is_witness=False)

@@ -90,6 +90,7 @@ class Client:
     Attributes:
         errors: The time and the text of each error.
         waiting_since: Since when it has tried to commit, or infinity.
+        refused_since: Since when its present connection has given it only errors, or infinity.
         is_paused: Makes it idle. It keeps its connection if `keeps_connection`.
     """
 
@@ -101,7 +102,7 @@ class Client:
         self.pause_seconds, self._sale_share = pause_seconds, sale_share
         self.commits: list[Commit] = []
         self.errors: list[tuple[float, str]] = []
-        self.waiting_since = math.inf
+        self.waiting_since = self.refused_since = math.inf
         self.is_paused = self.keeps_connection = self._is_stopped = False
         self._connection: Connection | None = None
         self.process = Process(self.computer, f"client {ledger.name}", self._run)
@@ -127,7 +128,7 @@ class Client:
     def _run(self) -> None:
         while not self._is_stopped:
             if self.is_paused:
-                self.waiting_since = math.inf
+                self.waiting_since = self.refused_since = math.inf
                 if not self.keeps_connection:
                     self._disconnect()
                 time.sleep(0.25)
@@ -162,7 +163,7 @@ class Client:
             raise
         ledger.acknowledged.append(order)
         self.commits.append(Commit(self.waiting_since, began_at, kernel.now))
-        self.waiting_since = math.inf
+        self.waiting_since = self.refused_since = math.inf
 
     def _read(self, connection: Connection) -> None:
         """Sometimes check that a read sees the commits that any client has just been told of."""
@@ -180,10 +181,12 @@ class Client:
         self.errors.append((kernel.now, text))
         if error.sqlstate not in REFUSALS | DOUBTS:
             trace.problem(f"{self} has got an unexpected error", error)
-        if self._connection is not None and self._connection.closed:
+        self.refused_since = min(self.refused_since, kernel.now)
+        if self._connection is None or self._connection.closed:
             self._disconnect()
 
     def _disconnect(self) -> None:
+        self.refused_since = math.inf
         if self._connection is not None:
             self._connection.close()
             self._connection = None

@@ -231,12 +231,14 @@ def rush(fleet: Fleet, clients: list[Client], seconds: float) -> list[Client]:
     """
     trace.count("operation: rush")
     ledger, region = clients[0].ledger, clients[0].region
-    crowd = [Client(ledger, region, clients[0].url, pause_seconds=1.0) for _ in range(4)]
+    crowd = [Client(ledger, region, clients[0].url, pause_seconds=1.0) for _ in range(3)]
 
     # Enough real statements would cost too much CPU time, so the nodes only report that they are busy.
     deadline = kernel.now + seconds
     while kernel.now < deadline:
         time.sleep(0.5)
+        if kernel.chance.random() < 0.15:  # A later client can go straight to a new gateway.
+            crowd.append(Client(ledger, region, clients[0].url, pause_seconds=2.0))
         for node in fleet.running_nodes():
             node.cpu_seconds += 0.45 * (node.computer.region == region)
     for client in crowd:

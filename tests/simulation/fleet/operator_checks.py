@@ -4,12 +4,15 @@
 | --- | --- |
 | A host that no fault has struck answers each command, if only with an error. | `answered` |
 | The description of a cluster that has rows never says that it is empty. | `watch_descriptions` |
-| While nothing is wrong, a client waits only briefly, even if its cluster sleeps or changes its size. | `watch_calm` |
+| While nothing is wrong, a client waits only briefly, even if its cluster sleeps or changes its size. | `watch_waits` |
+| While a healthy majority exists, a node that cannot commit does not keep its clients. | `watch_waits` |
+| While nothing is wrong, nothing fails with an error in the log. | `watch_errors` |
 | A member is given up only for a reason on its own host, or if the reason to add it has ended. | `watch_moves` |
 """
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TypeVar
@@ -18,15 +21,18 @@ from deploy.control.fleet.commands import ROTATION_STAGE
 from deploy.control.fleet.state import Node, Placement
 from journal.errors import BorealError
 from tests.simulation.fleet import faults
-from tests.simulation.fleet.checks import BLAME_SECONDS, _watch
+from tests.simulation.fleet.checks import BLAME_SECONDS, CAUSE_SECONDS, _has_healthy_majority, _watch
 from tests.simulation.fleet.clients import Client
 from tests.simulation.fleet.fleet import Fleet, Host
 from tests.simulation.fleet.system.kernel import kernel
 from tests.simulation.fleet.trace import trace
 
-CALM_WAIT_SECONDS_MAX = 8.0
+CALM_SECONDS_MAX = 8.0
+REFUSED_SECONDS_MAX = 8.0
 COMMAND_SECONDS = 1.0
 MOVE_SECONDS = 0.25
+REPORT_SECONDS_MAX = 5.0
+"""How old the size in a description can be."""
 
 _SILENCING = frozenset({"killed service", "power failure", "frozen host", "upgrade", "retirement", "lost host"})
 
@@ -48,13 +54,14 @@ def answered(host: Host, command: Callable[[], Result]) -> Result | None:
 
 def watch_descriptions(fleet: Fleet, name: str) -> None:
     """Keep asking random hosts about the fleet, and about a cluster that has rows."""
+    judged_from = kernel.now + REPORT_SECONDS_MAX
 
     def step() -> None:
         if not fleet.serving:
             return
         host = fleet.any_host()
         described = answered(host, partial(host.call, "GetNamedCluster", name=name))
-        if described is not None and described.get("sizeBytes") == 0:
+        if described is not None and described.get("sizeBytes") == 0 and kernel.now > judged_from:
             trace.problem(f"{host} says that {name} is empty")
         if kernel.chance.random() < 0.3:
             answered(host, partial(host.ask, ROTATION_STAGE, True))
@@ -62,16 +69,41 @@ def watch_descriptions(fleet: Fleet, name: str) -> None:
     _watch(step, COMMAND_SECONDS)
 
 
-def watch_calm(clients: Sequence[Client]) -> None:
-    """Keep checking that no client waits long while there is no fault. The list may change."""
+def _is_calm(seconds: float) -> bool:
+    return not any(each.victims for each in faults.recent(seconds))
+
+
+def watch_waits(fleet: Fleet, clients: Sequence[Client]) -> None:
+    """Keep checking the two bounds that are tighter than that of `checks.watch_liveness`."""
+    excused_at: dict[Client, float] = {}
 
     def step() -> None:
         for client in clients:
             seconds = kernel.now - client.waiting_since
-            if seconds > CALM_WAIT_SECONDS_MAX and not any(it.victims for it in faults.recent(seconds + BLAME_SECONDS)):
+            if seconds > CALM_SECONDS_MAX and _is_calm(seconds + BLAME_SECONDS):
                 trace.problem(f"{client} has had no commit for {seconds:.0f} s, although nothing is wrong")
 
+            if not _has_healthy_majority(fleet, client):
+                excused_at[client] = kernel.now
+            since = max(client.refused_since, excused_at.get(client, 0.0))
+            if kernel.now - since > REFUSED_SECONDS_MAX and client.errors[-1][0] > since + REFUSED_SECONDS_MAX:
+                trace.problem(f"{client} is kept on a connection that gives it only errors: {client.errors[-1][1]}")
+
     _watch(step, 0.5)
+
+
+def watch_errors() -> None:
+    """Keep checking that no process logs a failure as an error without a fault that could explain it."""
+
+    class Handler(logging.Handler):
+        def emit(self, record: logging.LogRecord) -> None:
+            has_failure = any(isinstance(each, BaseException) for each in record.args or ())
+            if has_failure and kernel.thread is not None and _is_calm(CAUSE_SECONDS):
+                computer = kernel.thread.process.computer
+                if not any(computer in each.suspects for each in faults.recent(CAUSE_SECONDS)):
+                    trace.problem(f"an error is logged, although nothing is wrong: {record.getMessage()}")
+
+    logging.root.addHandler(Handler(logging.ERROR))
 
 
 def watch_moves(fleet: Fleet) -> None:

@@ -28,6 +28,7 @@ from tests.simulation.fleet.trace import trace
 FAULT_SECONDS = 80.0
 HEAL_SECONDS_MAX = 120.0
 SLEEP_SECONDS_MAX = 120.0
+STOP_SECONDS_MAX = 6.0
 IDLE_SECONDS = 3.0
 
 Choice = TypeVar("Choice")
@@ -50,14 +51,13 @@ HOST_FAULTS: dict[str, Callable[[Host], faults.Block]] = {
     "frozen node": faults.frozen_node,
     "slow disk": lambda host: faults.slow_disk(host, chance.choice((0.05, 0.3, 1.5))),
     "full disk": faults.full_disk,
-    "overload": lambda host: faults.overloaded(host, chance.choice((7400, 7400, 5432))),
     "wrong clock": lambda host: faults.wrong_clock(host, chance.choice((-1, 1)) * chance.choice((2, 100, 86_400))),
     "unreachable bucket": faults.without_bucket,
     "unreachable KMS": faults.without_kms,
 }
 CHANGES = ("drain", "replace", "lose", "upgrade", "rotate")
 """What the operator does, one thing at a time."""
-ACTIVITIES = {"branch": 15, "rest": 8, "bulk": 15, "rush": 20, "calls": 15, "renew": 10, "fill": 4}
+ACTIVITIES = {"branch": 15, "rest": 8, "bulk": 15, "rush": 20, "calls": 8, "renew": 10, "fill": 2, "overload": 20}
 """What goes on concurrently, with the mean pause in seconds between two of a kind."""
 SHAPES = [(EAST,) * 3, (EAST,) * 4, (EAST,) * 4, (EAST,) * 5, REGIONS, REGIONS, REGIONS + REGIONS[:2]]
 LARGE_BYTES = 256 << 10
@@ -116,9 +116,9 @@ class Plan:
             fault_pause_seconds=chance.choice((2, 8)),
             striker_count=chance.choice((0, 0, 1, 1, 2, 3)),
             changes=_some(CHANGES, 0, 2),
-            activities=_some(list(ACTIVITIES), 2, 4),
+            activities=_some(list(ACTIVITIES), 3, 4),
             hiccup_seconds=chance.choice((0.01, 0.05, 0.2)),
-            copy_seconds_max=chance.choice((0, 10)),
+            copy_seconds_max=chance.choice((0, 15)),
             sale_share=chance.choice((0.0, 0.2)),
         )
 
@@ -164,7 +164,10 @@ class Run:
     def _take_host(self, stack: contextlib.ExitStack) -> Host | None:
         if not (free := [each for each in self.fleet.serving if each not in self.busy]):
             return None
-        self.busy.add(host := chance.choice(free))
+
+        # A fault matters most on a host that has clients.
+        servers = [client.server for client in self.clients]
+        self.busy.add(host := chance.choices(free, [3 if each.computer in servers else 1 for each in free])[0])
         stack.callback(self.busy.remove, host)
         return host
 
@@ -195,14 +198,17 @@ class Run:
         elif kind == "rush":
             for client in self.pool:
                 client.stop(operations.OPERATION_SECONDS_MAX)
-            self.pool = operations.rush(fleet, self.clients, chance.uniform(10, 30))
+            self.pool = operations.rush(fleet, self.clients, chance.uniform(15, 30))
         elif kind == "calls":
-            operations.call_in_parallel(fleet, ledger.name, chance.choice((4, 40)))
+            operations.call_in_parallel(fleet, ledger.name, chance.choice((4, 24, 40)))
         elif kind == "renew":
             operations.renew_certificates(fleet, chance.uniform(5, 20))
-        else:
+        elif kind == "fill":
             with faults.filling_disk(chance.choice(fleet.hosts)):
                 time.sleep(chance.uniform(1, 10))
+        elif fleet.serving:
+            with faults.overloaded(fleet.any_host(), chance.choice((7400, 7400, 5432))):
+                time.sleep(chance.uniform(5, 20))
 
 
 def run_seed(**overrides: Any) -> None:
@@ -220,7 +226,8 @@ def run_seed(**overrides: Any) -> None:
 
     checks.watch_liveness(fleet, clients)
     checks.watch_status(fleet, clients)
-    operator_checks.watch_calm(clients)
+    operator_checks.watch_waits(fleet, clients)
+    operator_checks.watch_errors()
     operator_checks.watch_descriptions(fleet, clients[0].ledger.name)
     operator_checks.watch_moves(fleet)
 
@@ -236,14 +243,21 @@ def run_seed(**overrides: Any) -> None:
 
 def _check_end(fleet: Fleet, identifier: str, clients: list[Client], pool: list[Client]) -> None:
     """Check that the fleet heals, has every commit, lets the cluster sleep and wake, and can restore it."""
-    fleet.settle(HEAL_SECONDS_MAX)
     ledger = clients[0].ledger
+
+    def is_asleep() -> bool:
+        return not fleet.call("GetNamedCluster", name=ledger.name)["isAwake"]
+
+    def has_nodes() -> bool:
+        return any(each.start.config.node.cluster == journal for each in fleet.running_nodes())
+
+    fleet.settle(HEAL_SECONDS_MAX)
+    journal = fleet.placement(identifier).journal
     _require_commits(clients)
 
     # Connections that are only open must not keep a cluster awake.
     for client in clients:
         client.is_paused, client.keeps_connection = True, chance.random() < 0.5
-    is_asleep = lambda: not fleet.call("GetNamedCluster", name=ledger.name)["isAwake"]  # noqa: E731
     until(is_asleep, SLEEP_SECONDS_MAX, "a cluster whose clients are idle does not sleep")
     time.sleep(chance.expovariate(0.5))
     for client in clients:
@@ -257,6 +271,8 @@ def _check_end(fleet: Fleet, identifier: str, clients: list[Client], pool: list[
     trace.counts["commits"] += len(ledger.acknowledged)
     position = query(clients[0].computer, clients[0].url, "SELECT max(position) FROM sys.journal")[0][0]
 
+    until(is_asleep, SLEEP_SECONDS_MAX, "a cluster without clients does not sleep")
+    until(lambda: not (has_nodes() and is_asleep()), STOP_SECONDS_MAX, "a cluster that is asleep still has processes")
     until(lambda: not fleet.running_nodes(), SLEEP_SECONDS_MAX, "idle clusters do not sleep")
     fleet.settle(30.0)
     for host in fleet.hosts:
@@ -265,7 +281,7 @@ def _check_end(fleet: Fleet, identifier: str, clients: list[Client], pool: list[
             trace.problem(f"the removed {running} still run on {host}")
 
     if fleet.hosts[0].settings.backup_target:
-        address = f"{BUCKET_URL}/fleet/{fleet.placement(identifier).journal}"
+        address = f"{BUCKET_URL}/fleet/{journal}"
 
         def archived_position() -> int:
             listing = run_on(fleet.operator, lambda: read_backup(EncryptingTarget(open_target(address))))
