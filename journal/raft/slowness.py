@@ -90,15 +90,14 @@ class Slowness:
 
     @property
     def has_slow_disk(self) -> bool:
-        """Return whether this member's own disk counts as slow."""
-        return self._disk.is_slow
+        """Return whether this member's own disk delays commits now. One that has recovered, or is idle, does not."""
+        return self._disk.is_slow and self._disk_normal_at < self._judged_at
 
     @property
     def should_hand_over(self) -> bool:
         """Return whether this member, as the leader, delays commits that another member would not."""
-        # A disk that has recovered, or is idle, delays no commit. A flapping link may fail again at any time.
-        has_slow_disk = self._disk.is_slow and self._disk_normal_at < self._judged_at
-        return has_slow_disk or self._has_slow_network(self._own)
+        # Unlike a disk, a link still counts after it has recovered, because one that flaps may fail again at any time.
+        return self.has_slow_disk or self._has_slow_network(self._own)
 
     def could_lead(self, name: str) -> bool:
         """Check whether a member is not delayed, and is known to reach a majority without a slow link."""

@@ -192,7 +192,7 @@ class NodeLoad(msgspec.Struct, omit_defaults=True):
         is_current: A quorum has just confirmed that it has every commit. Its disk may be full.
         is_archived: Every key can be restored from the archive.
         awaits_base: Its archive has no base snapshot by range, or is getting one.
-        has_slow_disk: Its disk has been much slower than those of a majority (`journal.raft.slowness`).
+        has_slow_disk: Its disk is much slower than those of a majority (`journal.raft.slowness`).
     """
 
     busy: Annotated[float, msgspec.Meta(ge=0, le=1)] = 0.0
