@@ -298,6 +298,13 @@ def without_kms(host: Host) -> Iterator[None]:
         yield
 
 
+def copy_slowly(seconds_max: float) -> None:
+    """Take the time that a new member needs for the data of a real cluster. Its host is behind meanwhile."""
+    seconds = seconds_max * kernel.chance.random()
+    history.append(Fault("copy", [], [kernel.current.process.computer], kernel.now, kernel.now + seconds))
+    time.sleep(seconds)
+
+
 @contextlib.contextmanager
 def hiccups(fleet: Fleet, mean_seconds: float) -> Iterator[None]:
     """Keep stopping single processes briefly, as a loaded machine does. That is no fault, but widens races."""

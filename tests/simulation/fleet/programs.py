@@ -38,8 +38,8 @@ FORK_SECONDS = 0.05
 PROGRAM_SECONDS = 0.5
 """The time that a new interpreter takes for its imports."""
 
-copy_seconds_max = 0.0
-"""The longest time that a new member takes to start. It stands for the data of a real cluster, which take time."""
+before_joining: list[Callable[[], None]] = []
+"""What each new member does before it starts."""
 states: dict[Path, State] = {}
 """The copy of the fleet's state that was last opened in each directory."""
 
@@ -88,7 +88,8 @@ class NodeProcess(Process):
         settings = self.start.config.node
         trace.counts[f"started: {settings.kind}"] += 1
         if settings.joining and not Path(settings.data_directory, "journal").exists():
-            kernel.sleep(copy_seconds_max * kernel.chance.random())
+            for work in before_joining:
+                work()
         return asyncio.new_event_loop().run_until_complete(run_node(self.start, channel))
 
 

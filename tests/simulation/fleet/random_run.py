@@ -75,7 +75,7 @@ class Plan:
         is_large: The cluster outgrows its members, which then give up their tables.
         wan_scale: The factor for the usual delay between regions.
         striker_count: How many faults can overlap.
-        copy_seconds_max: See `programs.copy_seconds_max`.
+        copy_seconds_max: See `faults.copy_slowly`.
     """
 
     regions: tuple[str, ...]
@@ -218,7 +218,7 @@ def run_seed(**overrides: Any) -> None:
     fleet = Fleet(*plan.regions, wan_seconds=wan_seconds, has_dns=plan.has_dns, **plan.settings)
     identifier, clients = open_shop(fleet, pause_seconds=0.5, sale_share=plan.sale_share)
     fleet.settle()
-    programs.copy_seconds_max = plan.copy_seconds_max
+    programs.before_joining.append(partial(faults.copy_slowly, plan.copy_seconds_max))
     if plan.is_large:
         # A quarter of a disk would cost too much CPU time.
         vars(conversion)["DISK_PARTS"] = fleet.hosts[0].computer.disk_bytes // LARGE_BYTES
