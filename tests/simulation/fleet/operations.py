@@ -69,7 +69,7 @@ def replace_host(fleet: Fleet, host: Host, busy: set[Host]) -> None:
         retried(lambda: fleet.drain(host), OPERATION_SECONDS_MAX)
         _wait_until_empty(fleet, host)
     with _alone_with(host, busy), _planned("retirement", host):
-        until(lambda: not host.nodes, 120.0, f"a removed member still runs on {host}")
+        until(lambda: all(each.is_forwarder for each in host.nodes), 120.0, f"a removed member still runs on {host}")
         host.stop()
         host.destroy()
 

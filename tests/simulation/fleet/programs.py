@@ -20,7 +20,7 @@ from deploy.control import machine
 from deploy.control.fleet import identity
 from deploy.control.fleet.server import serve_host
 from deploy.control.fleet.state import State
-from deploy.control.service.channel import CLUSTER_CODEC, SERVICE_CODEC, Forked, Start
+from deploy.control.service.channel import CLUSTER_CODEC, SERVICE_CODEC, Forked, Start, Stopped
 from deploy.control.service.cluster_process import run_node
 from deploy.control.service.clusters import SYSTEM
 from deploy.control.service.settings import ServiceSettings
@@ -70,12 +70,16 @@ class Machine(machine.Machine):
 
 
 class NodeProcess(Process):
-    """A node that a service has started with `start`, and that gets one end of a channel."""
+    """A node that a service has started with `start`, and that gets one end of a channel.
+
+    Attributes:
+        is_forwarder: The node has stopped, and its process only keeps the connections of sessions that have moved.
+    """
 
     def __init__(self, start: Start, end: Any, parent: Process) -> None:
         self.start, settings = start, start.config.node
         self.identifier = Path(settings.data_directory).parent.name
-        self.is_system = self.identifier == SYSTEM
+        self.is_system, self.is_forwarder = self.identifier == SYSTEM, False
         super().__init__(parent.computer, f"{self.identifier[:4]}/{settings.name}", self._run, parent)
         self._descriptor = sockets.open_descriptor(end.endpoint, self)
 
@@ -85,6 +89,12 @@ class NodeProcess(Process):
         end.setblocking(False)
         channel = Channel(end, CLUSTER_CODEC)
         channel.offer(Forked(self.pid))
+
+        def send(message: object, *arguments: Any) -> None:
+            self.is_forwarder |= isinstance(message, Stopped) and message.is_forwarding
+            Channel.send(channel, message, *arguments)
+
+        vars(channel)["send"] = send
         settings = self.start.config.node
         trace.counts[f"started: {settings.kind}"] += 1
         if settings.joining and not Path(settings.data_directory, "journal").exists():

@@ -20,12 +20,12 @@ from deploy.server.backup.prune import read_backup, spans
 from deploy.server.backup.target import open_target
 from tests.simulation.fleet import checks, faults, operations, operator_checks, programs
 from tests.simulation.fleet.clients import Client, open_shop, query, verify
-from tests.simulation.fleet.fleet import EAST, REGIONS, WAN_SECONDS, Fleet, Host, run_on, until
+from tests.simulation.fleet.fleet import EAST, OHIO, REGIONS, WAN_SECONDS, Fleet, Host, run_on, until
 from tests.simulation.fleet.system.boreal import BUCKET_URL, KMS_KEY
 from tests.simulation.fleet.system.kernel import kernel
 from tests.simulation.fleet.trace import trace
 
-FAULT_SECONDS = 80.0
+FAULT_SECONDS = 60.0
 HEAL_SECONDS_MAX = 120.0
 SLEEP_SECONDS_MAX = 120.0
 STOP_SECONDS_MAX = 6.0
@@ -57,7 +57,7 @@ HOST_FAULTS: dict[str, Callable[[Host], faults.Block]] = {
 }
 CHANGES = ("drain", "replace", "lose", "upgrade", "rotate")
 """What the operator does, one thing at a time."""
-ACTIVITIES = {"branch": 15, "rest": 8, "bulk": 15, "rush": 20, "calls": 8, "renew": 10, "fill": 2, "overload": 20}
+ACTIVITIES = {"branch": 15, "rest": 8, "bulk": 25, "rush": 20, "calls": 8, "renew": 10, "fill": 2, "overload": 20}
 """What goes on concurrently, with the mean pause in seconds between two of a kind."""
 SHAPES = [(EAST,) * 3, (EAST,) * 4, (EAST,) * 4, (EAST,) * 5, REGIONS, REGIONS, REGIONS + REGIONS[:2]]
 LARGE_BYTES = 256 << 10
@@ -96,12 +96,15 @@ class Plan:
     def draw(cls) -> Plan:
         """Return the plan for the kernel's seed."""
         regions = chance.choice(SHAPES)
-        is_large = regions != REGIONS and chance.random() < 0.4  # Ranges need two zones in a region.
+        # Ranges need two zones in a region, and cost twice as much in two regions.
+        is_large = regions != REGIONS and chance.random() < (0.2 if OHIO in regions else 0.4)
         settings = {
             "idle_seconds": IDLE_SECONDS,
             "host_lost_seconds": chance.choice((15, 15, 600)),
             "grow_seconds": 3,
-            "shrink_seconds": 8,
+            "shrink_seconds": 5,
+            "gateways_max": chance.choice((1, 1, 2, 3)),  # Each node costs CPU time.
+            "storage_nodes_max": chance.choice((2, 2, 3)),
             "backup_target": BUCKET_URL if is_large else chance.choice(("", "", BUCKET_URL)),
             "kms_key": chance.choice(("", "", KMS_KEY)),
             "cluster_settings": {"journal_segment_bytes": chance.choice((256 << 10, 4 << 20))},
