@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 from itertools import count
 from pathlib import Path
-from typing import Any, Self
+from typing import IO, Any, Self, cast
 
 from tests.simulation.fleet.system.kernel import Process, kernel
 from tests.simulation.fleet.system.network import Address, Endpoint, File, network
@@ -114,12 +114,11 @@ class Socket:
         copy.settimeout(self._timeout_seconds)
         return copy
 
-    def makefile(self, mode: str = "r", buffering: int | None = None) -> io.BufferedReader | io.TextIOWrapper:
-        assert "r" in mode
+    def makefile(self, mode: str = "r", buffering: int | None = None) -> IO[Any]:
         self._file_count += 1
-        own: Any = self
-        reader = io.BufferedReader(socket.SocketIO(own, "rb"))
-        return reader if "b" in mode else io.TextIOWrapper(reader)
+        raw = socket.SocketIO(cast(Any, self), "rb" if "r" in mode else "wb")
+        file: Any = io.BufferedReader(raw) if "r" in mode else io.BufferedWriter(raw)
+        return cast(IO[bytes], file) if "b" in mode else io.TextIOWrapper(file)
 
     def _decref_socketios(self) -> None:
         self._file_count -= 1

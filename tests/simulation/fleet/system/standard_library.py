@@ -34,7 +34,7 @@ entropy = random.Random(0)
 """The source of `os.urandom`. It is separate, so that the lengths of keys do not shift the kernel's choices."""
 
 _BLOCK_BYTES = 4096
-_real_flock, _real_seed = fcntl.flock, random.Random.seed
+_real_fdopen, _real_flock, _real_seed = os.fdopen, fcntl.flock, random.Random.seed
 _lock_owners: dict[int, Process] = {}
 _hashes = count()
 _remains: list[object] = []  # the loops and tasks of dead processes, which must never be finalized
@@ -211,6 +211,13 @@ def _flock(file: Any, operation: int) -> None:
     process.on_exit["lock", descriptor] = unlock
 
 
+def _fdopen(descriptor: int, mode: str = "r", *arguments: Any, **options: Any) -> Any:
+    if descriptor < sockets.FIRST_DESCRIPTOR:
+        return _real_fdopen(descriptor, mode, *arguments, **options)
+    with sockets.Socket(fileno=descriptor) as own:  # It stays open until the file is closed.
+        return own.makefile(mode)
+
+
 def _forbidden(*_: object, **__: object) -> None:
     raise AssertionError("a simulated process has left the simulation")
 
@@ -233,6 +240,7 @@ def install() -> None:
         },
         os: {
             "urandom": entropy.randbytes,
+            "fdopen": _fdopen,
             "fsync": _fsync,
             "fdatasync": lambda _: kernel.sleep(fsync_seconds()),
             "posix_fallocate": _allocate,
