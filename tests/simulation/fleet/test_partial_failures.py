@@ -19,7 +19,7 @@ from tests.simulation.fleet.launcher import simulated
 from tests.simulation.fleet.system.kernel import kernel
 from tests.simulation.fleet.trace import trace
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 
 GAP_SECONDS_MAX = 3.0
 SILENT_GAP_SECONDS_MAX = 10.0
