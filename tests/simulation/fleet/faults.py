@@ -271,9 +271,9 @@ def overloaded(host: Host, port: int, connections_per_second: float = 150.0) -> 
                 connection.settimeout(1.0)
                 connection.connect_ex((host.computer.address, port))
 
-    with _of_host("overload", host, is_victim=False), _added([host.service], "busy_seconds", BUSY_SECONDS):
-        with _in_background(knock):
-            yield
+    busy = _added([host.service], "busy_seconds", BUSY_SECONDS)
+    with _of_host("overload", host, is_victim=False), busy, _in_background(knock):
+        yield
 
 
 @contextlib.contextmanager

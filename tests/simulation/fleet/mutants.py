@@ -7,7 +7,6 @@ No operation or check may be written for one of them, because they stand for the
 """
 
 from __future__ import annotations
-
 import __future__
 
 import inspect
@@ -16,7 +15,6 @@ import textwrap
 from contextlib import ExitStack
 from types import CodeType
 from typing import NamedTuple
-from unittest.mock import patch
 
 _CONTROL, _SERVICE = "deploy.control.fleet", "deploy.control.service"
 _installed = ExitStack()

@@ -145,7 +145,7 @@ def call_in_parallel(fleet: Fleet, name: str, call_count: int) -> None:
 
 
 def branch(fleet: Fleet, ledger: Ledger, source: str, wanted: list[int]) -> None:
-    """Branch a cluster, check its rows through every host as soon as one reports it, perhaps branch that, and delete it.
+    """Branch a cluster, check its rows through every host once one reports it, perhaps branch that, and delete it.
 
     Args:
         wanted: The orders that the source has.
@@ -192,7 +192,8 @@ def _verify_eventually(ledger: Ledger, url: str, host: Host, wanted: list[int]) 
     deadline = kernel.now + OPERATION_SECONDS_MAX
     while host in ledger.fleet.hosts:
         try:
-            return verify(ledger, url, wanted, ledger.fleet.offices[host.region])
+            verify(ledger, url, wanted, ledger.fleet.offices[host.region])
+            return
         except (psycopg.OperationalError, NoAnswer) as error:
             assert kernel.now < deadline, f"a branch takes no client through {host}: {error}"
             if "status is CREATING" in str(error) and not any(each.victims for each in faults.recent(10.0)):

@@ -116,7 +116,11 @@ def watch_moves(fleet: Fleet) -> None:
         for fault in faults.recent(BLAME_SECONDS):
             # A host that returns or is no longer drained keeps its member, and a new host may be a better place.
             may_end = (fault.victims or fault.kind == "drain") and not others.isdisjoint(fault.suspects)
-            if (own in fault.suspects and fault.kind not in ("copy", "overload")) or may_end or fault.kind == "new host":
+            if (
+                (own in fault.suspects and fault.kind not in ("copy", "overload"))
+                or may_end
+                or fault.kind == "new host"
+            ):
                 return True
         return False
 

@@ -68,3 +68,14 @@ def test_a_branch_waits_only_while_the_archive_advances(tmp_path: Path, monkeypa
         archive = MagicMock(items=lambda folder, items=items: [it for it in items if it.name.startswith(folder)])
         with pytest.raises(ControlError if began_at == now or (last, part_at) == (9, now) else BackupError):
             clone_process._await_upload(CloneOrder(str(tmp_path), None, "", "", 0, began_at=began_at), archive)
+
+
+def test_a_branch_waits_for_the_first_upload_of_its_source(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    for name in ("unlock_for_command", "await_commits", "commit_nothing", "read_control_file"):
+        monkeypatch.setattr(clone_process, name, MagicMock())
+    monkeypatch.setattr(clone_process, "fetch_position", lambda _: 9)
+    monkeypatch.setattr(machine.current, "sleep", lambda _: None)
+    (empty := tmp_path / "archive").mkdir()
+    order = CloneOrder(str(tmp_path), None, "", str(tmp_path / "new"), 1 << 20, backup=str(empty), began_at=time.time())
+    with pytest.raises(ControlError, match="lacks its latest commits"):  # The service tries again after this error.
+        clone_process.create_clone(order)
