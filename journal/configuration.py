@@ -15,6 +15,8 @@ from journal.errors import CorruptData
 from journal.event import FORMAT_VERSION, EntryKind
 
 MEMBERS_MAX = 32
+REMOVED_MAX = 100
+"""How many removed names a configuration keeps. An older one no longer stops its node, and could be added again."""
 
 
 @dataclass(frozen=True)
@@ -68,9 +70,16 @@ class Member(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Configuration(msgspec.Struct, array_like=True, frozen=True):
-    """All members of the cluster, sorted by name."""
+    """The members of the cluster, and its former members.
+
+    Attributes:
+        members: All members, sorted by name.
+        removed: The names that were removed last, newest first. Release 0.2.0 ignores them, and leaves them out of the
+            configurations that it writes.
+    """
 
     members: tuple[Member, ...] = ()
+    removed: tuple[str, ...] = ()
 
     def member(self, name: str) -> Member | None:
         """Return the member with this name, or None."""
@@ -83,16 +92,18 @@ class Configuration(msgspec.Struct, array_like=True, frozen=True):
 
     def with_member(self, member: Member) -> Configuration:
         """Return a copy with `member` added, replacing any member of the same name."""
-        return configuration_of([*(each for each in self.members if each.name != member.name), member])
+        others = [each for each in self.members if each.name != member.name]
+        return configuration_of([*others, member], self.removed)
 
     def without(self, name: str) -> Configuration:
-        """Return a copy without the named member."""
-        return configuration_of(member for member in self.members if member.name != name)
+        """Return a copy that lists the name as removed, and not as a member."""
+        others = [member for member in self.members if member.name != name]
+        return configuration_of(others, (name, *self.removed)[:REMOVED_MAX])
 
 
-def configuration_of(members: Iterable[Member]) -> Configuration:
+def configuration_of(members: Iterable[Member], removed: tuple[str, ...] = ()) -> Configuration:
     """Build a configuration from `members`, sorted by name."""
-    return Configuration(tuple(sorted(members, key=lambda member: member.name)))
+    return Configuration(tuple(sorted(members, key=lambda member: member.name)), removed)
 
 
 def founding(peers: Iterable[Peer]) -> Configuration:
@@ -109,6 +120,7 @@ class Change(enum.Enum):
     DEMOTE = "demote"
     """Make a voter a learner again."""
     REMOVE = "remove"
+    """Remove the member for good. A name that has not been added yet can be removed too, and then never is added."""
 
 
 _HEADER = bytes([EntryKind.MEMBERSHIP, FORMAT_VERSION])
@@ -144,12 +156,17 @@ def changed(
     if isinstance(result, Configuration):
         differing_voters = set(result.voters) ^ set(configuration.voters)
         assert len(differing_voters) <= 1, "the majorities before and after a change overlap"
+        assert not any(map(result.member, result.removed)), "a removed name is no member"
     return result
 
 
 def _after_change(
     configuration: Configuration, change: Change, member: Member, leader: str, added: Added, directory: int
 ) -> Configuration | str:
+    # A node stops as soon as it finds its name among the removed ones, which is only right if no name returns.
+    if member.name in configuration.removed:
+        return f"{member.name} has been removed from the cluster; a new member needs a new name"
+
     # A new member has an empty log. With a vote, it would count toward the majority before it can acknowledge anything.
     known = configuration.member(member.name)
     if change is Change.ADD:
@@ -159,8 +176,9 @@ def _after_change(
             return f"the cluster already has the maximum of {MEMBERS_MAX} members"
         return configuration.with_member(msgspec.structs.replace(member, voter=False, added=added))
 
+    # The node of a name that was never added may be running, and the request to add it may still be on its way.
     if known is None:
-        return f"{member.name} is not a member"
+        return configuration.without(member.name) if change is Change.REMOVE else f"{member.name} is not a member"
     if change is Change.PROMOTE:
         if known.voter:
             return f"{member.name} is already a voter"

@@ -55,7 +55,7 @@ class HistoryDiffers(NodeFatal):
 
 
 class DirectoryLost(NodeFatal):
-    """This voter has another data directory than before, and must be removed and added again."""
+    """This voter has another data directory than before, and must be replaced by a new member."""
 
 
 class RestartWanted(NodeFatal):

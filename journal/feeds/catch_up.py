@@ -17,7 +17,7 @@ event log, and a later entry that follows a mismatched entry cannot be committed
 ignores vote requests and AppendEntries. If the configuration at the cut lists it as a voter, that vote belongs to its
 previous data directory, because only a learner that has acknowledged entries is promoted. A lagging peer may have an
 outdated configuration, so the node asks all peers repeatedly. If they all keep listing it as a voter, the node stops
-and must be removed and added again. The answer of a peer without a leader does not count, because after a restart that
+and must be replaced by a new member. The answer of a peer without a leader does not count, because after a restart that
 peer may not have reapplied the removal.
 
 **After a crash during catch-up**, the node finds the marker and resumes. The marker indicates that the event log may be
@@ -269,7 +269,7 @@ class CatchUp:
 class StillVoter(BorealError):
     """A node that is joining with an empty data directory is still listed as a voter.
 
-    That vote belongs to the node's previous data directory, so the member must be removed and added again.
+    That vote belongs to the node's previous data directory, so the member must be replaced by a new one.
     """
 
     sqlstate = "58000"

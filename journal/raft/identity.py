@@ -10,13 +10,13 @@ For a member that is promoted to voter later, the log records the directory iden
 needs no local record, and also works on members that have forgotten or never met the predecessor. The local records
 cover founding members, learners and lagging members.
 
-A name's record is removed when a configuration without that name is applied, because a member that is added again may
-have a new directory. Members that are offline at that time miss the removal. If the re-added member becomes the leader,
-they would reject their only source of that information. So a hello also states *when the sender was added*, according
-to the configuration in the sender's log. An addition later than the recorded one is trusted: a node that has that entry
-has all earlier ones, including the predecessor's removal and everything committed with the predecessor's
-acknowledgments (DESIGN.md). A member that has been offline has stale information. Its rejections are valid as of its
-last applied entry (`TurnedAway.index`), and a node that has applied more ignores them.
+A name's record is removed when a configuration without that name is applied. The name can return with a new directory
+once no configuration lists it as removed (`Configuration.removed`). Members that are offline can miss all of that. If
+the re-added member becomes the leader, they would reject their only source of that information. So a hello also states
+*when the sender was added*, according to the configuration in the sender's log. An addition later than the recorded one
+is trusted: a node that has that entry has all earlier ones, including the predecessor's removal and everything
+committed with the predecessor's acknowledgments (DESIGN.md). A member that has been offline has stale information. Its
+rejections are valid as of its last applied entry (`TurnedAway.index`), and a node that has applied more ignores them.
 
 An old copy of a directory has the right identity. To expose it, a directory also lists its latest *starts*, and each
 peer remembers the newest. A start is a timestamp, because a copy that restarts often enough would reach any counter.

@@ -12,6 +12,10 @@ change could reappear, and configurations could differ by two voters.
 A member is added as a *learner*. It receives the log but does not vote or count toward a quorum, so its empty disk does
 not reduce availability. It is promoted once it has caught up. A *witness* votes and has the log, but has no storage
 view. It becomes the leader only if no other member can, and then transfers the leadership immediately.
+
+A configuration also lists the names that have been removed, which cannot be added again. A member that the newest
+configuration removes is *leaving*. It remains a peer until that entry is applied, because the entry may yet be
+replaced, and the leaving member may then be the leader.
 """
 
 from __future__ import annotations
@@ -57,6 +61,7 @@ class Membership:
         self.version = -1
         self._known: dict[int, Configuration] = {}  # the configurations in the log, by index
         self._leaving: dict[str, Peer] = {}  # removed members that are still sent the log
+        self._settled_index = 0  # the members that entries up to this one remove are no longer peers
         self.configuration = base
         self.index = 0
         self.is_alone = False
@@ -67,7 +72,7 @@ class Membership:
         if self._log.memberships_version == self.version:
             return
 
-        log, before = self._log, self.configuration
+        log = self._log
         self.version = log.memberships_version
 
         # The newest configuration that compaction has removed from the log now precedes the log.
@@ -81,16 +86,18 @@ class Membership:
         self.configuration = self._known.get(self.index, self._base)
         self.is_alone = [member.name for member in self.configuration.members] == [self._own.name]
 
-        for member in before.members:
-            if self.configuration.member(member.name) is None and member.name != self._own.name:
-                # Keep replicating to a removed member until the change commits, so that it learns of its removal.
-                self._leaving[member.name] = self._address(member)
-
+        # A change begins only when the one before is committed, so only the newest can have a leaving member.
         returned = [name for name in self._leaving if self.configuration.member(name) is not None]
+        before = self.at(self.index - 1).members if self.index > self._settled_index else ()
+        self._leaving = {
+            member.name: self._address(member)
+            for member in before
+            if self.configuration.member(member.name) is None and member.name != self._own.name
+        }
+
+        # The removal was replaced, or a leader of 0.2.0 has added the name again. The directory of a leaving member is
+        # not checked, so its connection and its acknowledgments must not count for the member.
         if returned:
-            # A re-added member may have lost its data, so its predecessor's acknowledgments must not count for it.
-            for name in returned:
-                del self._leaving[name]
             self._use(without=returned)
         self._use()
 
@@ -106,20 +113,20 @@ class Membership:
         return self._known.get(max((each for each in self._known if each <= index), default=0), self._base)
 
     def disconnect_removed(self, index: int) -> None:
-        """Disconnect the members removed by the configuration at `index`, unless a newer configuration exists."""
-        if index == self.index and self._leaving:
-            self._leaving = {}
+        """Disconnect the members that the entries up to `index` have removed. Those entries must be committed."""
+        self._settled_index = max(self._settled_index, index)
+        if self.index > self._settled_index:
+            return
+
+        # A removed member can also be a provisional peer, if it connected before this node had applied its addition.
+        self._leaving = {}
+        if not all(map(self.configuration.member, self._transport.nodes)):
             self._use()
 
     @property
     def is_changing(self) -> bool:
         """Return whether the current configuration is not yet known to be committed."""
         return self.index > self._consensus.committed_index
-
-    @property
-    def is_member(self) -> bool:
-        """Return whether this node is in the current configuration."""
-        return self.configuration.member(self._own.name) is not None
 
     def refusal(self) -> str:
         """Return the reason why a membership change cannot start now, or "" if it can."""
@@ -141,7 +148,7 @@ class Membership:
 
         # The transport comes first, because Raft takes its node objects from there.
         peers = [self._address(member) for member in present if member.name != own]
-        leaving = [peer for name, peer in self._leaving.items() if configuration.member(name) is None]
+        leaving = list(self._leaving.values())
         self._transport.set_peers(peers + leaving)
 
         member = configuration.member(own)

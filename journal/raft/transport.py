@@ -153,12 +153,14 @@ class TurnedAway(msgspec.Struct, array_like=True):
         reason: A human-readable explanation.
         is_member: True if the name belongs to a member but the data directory is a different one.
         differs: True if the two members have committed different transactions.
+        is_removed: True if a committed configuration lists the name as removed.
     """
 
     index: int
     reason: str
     is_member: bool = False
     differs: bool = False
+    is_removed: bool = False
 
 
 def is_well_formed(message: Message) -> bool:
@@ -300,6 +302,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         own_membership: Returns this node's membership record according to its log, or None.
         has_wrong_directory: Takes (name, identity, added) and returns whether this node's log records a different data
             directory for that member.
+        is_removed: Takes a name and returns whether the configuration that this node has applied lists it as removed.
         may_be_added: Takes `added` and returns whether that addition may be one that this node has not applied yet.
         identity_refusal: Takes (name, identity, added) and returns the reason to reject that directory, or "".
         applied: Returns the index of the last Raft entry applied on this node.
@@ -371,6 +374,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         self.identity = 0
         self.own_membership: Callable[[], OwnMembership | None] = lambda: None
         self.has_wrong_directory: Callable[[str, int, Added], bool] = lambda name, identity, added: False
+        self.is_removed: Callable[[str], bool] = lambda name: False
         self.may_be_added: Callable[[Added], bool] = lambda added: False
         self.identity_refusal: Callable[[str, int, Added], str] = lambda name, identity, added: ""
         self.applied: Callable[[], int] = lambda: 0
@@ -762,6 +766,10 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         secured = writer if self._server_tls is not None else None
         refusal = hello_refusal(hello, self._cluster, ("raft", FEED, CHANNEL), secured)
 
+        # A node that is not a member yet may have a feed, but not one that never will be.
+        if not refusal and hello.purpose == FEED and self.is_removed(hello.name):
+            refusal = f"{hello.name} was removed from the cluster"
+
         # A Raft connection must also come from a member. The sender is told why not, because it may have to stop.
         if not refusal and hello.purpose == "raft":
             answer = self._turned_away(hello)
@@ -828,6 +836,8 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
 
     def _turned_away(self, hello: Hello) -> TurnedAway | None:
         """Return the rejection for an authenticated peer that is no member, or has the wrong files, or None."""
+        if self.is_removed(hello.name):
+            return TurnedAway(self.applied(), f"{hello.name} was removed from the cluster", is_removed=True)
         if hello.name not in self._peers and not self._admit_provisionally(hello):
             return TurnedAway(self.applied(), f"{hello.name} is not a member of the cluster")
 

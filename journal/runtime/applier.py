@@ -45,10 +45,6 @@ _BEHIND_SECONDS = 0.001
 """Delay before the event log is written. With one client, the write then overlaps the next COMMIT's replication."""
 
 
-class Postponed(Exception):
-    """Raised by `Applier.on_membership` to leave its entry unapplied. The next call of `apply` tries it again."""
-
-
 class _LargeEvent(NamedTuple):
     """A committed large transaction whose event is being published. `steps` is from `StateMachine.conclude`."""
 
@@ -182,9 +178,6 @@ class Applier:
                 break
             try:
                 is_fragment = self._apply_entry(index, queue.ordered.get(index))
-            except Postponed:
-                limit = self.index
-                break
             except DamagedHistory as error:  # no verdict has been given, so the entry can be applied again
                 self.on_damaged_history(error)
                 return

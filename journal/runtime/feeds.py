@@ -280,6 +280,7 @@ class Feeds:
 
         Raises:
             StillVoter: This node started with an empty directory but is configured as a voter.
+            MemberRemoved: The entries that the feed has replaced include this node's removal.
         """
         # A voter that lost its disk has forgotten its votes and acknowledgments, and must not act as that voter again.
         own = cut.configuration.member(self._settings.name)
@@ -305,6 +306,7 @@ class Feeds:
 
         # The node is an ordinary member again. Reads that waited for the skipped entries can complete.
         assert self._applier.index == cut.raft_index, "no entry is applied during a catch-up"
+        self._members.on_resumed()
         self._applier.is_suspended = False
         self._consensus.abstains = False
         self._applier.on_progress()

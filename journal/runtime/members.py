@@ -1,6 +1,11 @@
 """A replica's membership handling: requested changes, peers' directory identities, and its own removal.
 
 The configuration itself and the rules for changing it are in `journal.raft.membership`.
+
+A node stops with MemberRemoved only when a committed configuration lists its name as removed. It finds that
+configuration in an entry that it applies, in its own files at a start, at the end of a catch-up, or in the rejection of
+any peer. Being absent from a configuration, or being rejected without that reason, proves nothing: the node may not
+have been added yet.
 """
 
 from __future__ import annotations
@@ -17,7 +22,7 @@ from journal.raft.leadership_transfer import TransferCallback
 from journal.raft.replication import Timing
 from journal.raft.timeouts import TimeoutExtension
 from journal.raft.transport import OwnMembership, TurnedAway
-from journal.runtime.applier import Applier, Postponed
+from journal.runtime.applier import Applier
 from journal.runtime.core import Core
 from journal.settings import ReplicaSettings
 
@@ -68,7 +73,7 @@ class Members:
         self._applier = applier
         self._wake = core.wake
         self._change: _Change | None = None
-        self._turned_away: dict[str, TurnedAway] = {}
+        self._turned_away_at: dict[str, int] = {}  # per peer, the Raft index of its last rejection
         self.identities = Identities(core.environment.disk, core.settings.directory, core.environment.clock.wall_us())
         self._clock_watch = core.clock_watch
         self._extension = TimeoutExtension(core.environment.disk, core.settings, core.environment.clock.monotonic)
@@ -183,14 +188,10 @@ class Members:
         """Handle the committed configuration entry at `index`.
 
         Raises:
-            MemberRemoved: The current configuration no longer includes this node.
-            Postponed: It does not include this node, but a committed entry that has yet to arrive may add it.
+            MemberRemoved: The entry lists this node as removed.
         """
         membership = self._membership
-
-        # A node that is added again replays its own earlier removal, and must not stop for that.
-        if not membership.is_member and self._log.last_index < self._consensus.leader_commit_index:
-            raise Postponed
+        self._require_not_removed(index)
 
         # The committed entry is the requested change, unless a new leader has put another in its place.
         if self._change is not None:
@@ -200,17 +201,20 @@ class Members:
                 reason = "the membership change was replaced by a new leader"
                 self.end_change(Verdict(Outcome.NOT_LEADER, reason=reason))
 
-        # The name of a removed member may return with another directory.
+        # Only the members' directories are checked.
         self.identities.forget_others(but=[member.name for member in membership.at(index).members])
 
-        # The rest applies only to the newest configuration. A later one in the log may undo a removal.
-        if index != membership.index:
-            return
-        if not membership.is_member:
-            raise MemberRemoved(f"{self._settings.name} was removed from the cluster")
-
-        # Keep the connection for now, so that a removed member learns of its removal from the next heartbeats.
+        # Keep the connection for now. A member of 0.2.0 learns of its removal best from the next heartbeats.
         self._lifetime.loop.call_later(2 * self._settings.election_seconds_max, membership.disconnect_removed, index)
+
+    def on_resumed(self) -> None:
+        """Handle the configuration from which the applier continues, after a start or a catch-up.
+
+        Raises:
+            MemberRemoved: The configuration lists this node as removed.
+        """
+        self._require_not_removed(self._applier.index)
+        self._membership.disconnect_removed(self._applier.index)
 
     def on_timer(self) -> None:
         """Finish a pending change with UNKNOWN if this node has lost the leadership. The change may still commit."""
@@ -259,46 +263,43 @@ class Members:
         # The directory is 0 if the log names none, as for a founding member.
         return member is not None and member.directory not in (0, identity) and added <= member.added
 
+    def is_removed(self, name: str) -> bool:
+        """Check whether the configuration that this node has applied lists the name as removed."""
+        return name in self._membership.at(self._applier.index).removed
+
     def may_be_added(self, added: Added) -> bool:
         """Check whether this node has yet to apply the Raft entry `added` (term, index), which added a member."""
         return added[1] > self._applier.index
 
     # ---- this node's own membership ---------------------------------------------------------------------------------
 
-    def on_turned_away(self, name: str, answer: TurnedAway) -> None:
-        """Handle a peer's rejection of this node. Stop the node if it was removed or its directory was replaced.
+    def _require_not_removed(self, index: int) -> None:
+        """Raise MemberRemoved if the configuration as of the committed entry `index` lists this node as removed."""
+        if self._settings.name in self._membership.at(index).removed:
+            raise MemberRemoved(f"{self._settings.name} was removed from the cluster")
 
-        A rejection alone proves nothing: the peer may be lagging, or this node may not have been added yet.
-        """
-        # Only a peer that has applied more can know something new. A joining node expects to be rejected.
-        if not self._lifetime.running or self._consensus.abstains or answer.index <= self._applier.index:
+    def on_turned_away(self, name: str, answer: TurnedAway) -> None:
+        """Handle a peer's rejection of this node. Stop the node if it was removed or its directory was replaced."""
+        if not self._lifetime.running:
             return
-        if name not in self._turned_away:
+
+        # The log of a restored cluster begins far later, so the removals of its predecessor do not stop its members.
+        if answer.is_removed and answer.index >= self._applier.index:
+            self._lifetime.fail(MemberRemoved(f"{answer.reason}, as {name} reports"))
+            return
+
+        # Only a peer that has applied more can know something new. A joining node expects to be rejected.
+        if self._consensus.abstains or answer.index <= self._applier.index:
+            return
+        if name not in self._turned_away_at:
             logger.error("%s rejected this node as of Raft entry %d: %s", name, answer.index, answer.reason)
-        self._turned_away[name] = answer
+        self._turned_away_at[name] = answer.index
 
         # The peer knows this name as a member with another directory, so this one must not use that member's vote.
         if answer.is_member:
             self._lifetime.fail(DirectoryLost(f"{name} rejected this node: {answer.reason}"))
-            return
-
-        # Otherwise the peer does not count this node as a member. This node's log may already have the removal.
-        membership, own_name = self._membership, self._settings.name
-        own = membership.configuration.member(own_name) or membership.at(self._applier.index).member(own_name)
-        if own is None:  # a joining node may have caught up before it is added
-            return
-
-        # A rejection can arrive after the entry that adds this node, from a peer that did not have that entry yet.
-        _, added_index = own.added
-        informed = [each for each in self.turned_away_by if self._turned_away[each].index >= added_index]
-
-        # Majorities of successive configurations overlap, so this node cannot have been added again without one of
-        # these voters knowing.
-        voters = self._consensus.voters
-        if sum(each in voters for each in informed) > len(voters) // 2:
-            self._lifetime.fail(MemberRemoved(f"{own_name} was removed from the cluster while it was offline"))
 
     @property
     def turned_away_by(self) -> list[str]:
         """Return the peers that have rejected this node and have applied more of the log than it has."""
-        return [name for name, answer in self._turned_away.items() if answer.index > self._applier.index]
+        return [name for name, index in self._turned_away_at.items() if index > self._applier.index]

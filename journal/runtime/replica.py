@@ -161,6 +161,7 @@ class Replica:
 
         Raises:
             NodeFatal, CorruptData: The on-disk state cannot be trusted.
+            MemberRemoved: This node has been removed from the cluster.
         """
         lifetime, settings = self.lifetime, self.settings
         lifetime.begin()
@@ -176,6 +177,7 @@ class Replica:
         self._connect(found.snapshot.configuration, joins)
         self._build(found.applied)
         self._wire_callbacks()
+        self.members.on_resumed()
         await self.transport.start()
         lifetime.running = True
 
@@ -346,7 +348,7 @@ class Replica:
         transport.own_membership = members.own_membership
         transport.identity_refusal = members.identity_refusal
         transport.has_wrong_directory = members.has_wrong_directory
-        transport.may_be_added = members.may_be_added
+        transport.is_removed, transport.may_be_added = members.is_removed, members.may_be_added
         transport.applied = lambda: applier.index
         transport.on_turned_away = members.on_turned_away
         transport.own_history, transport.compare = self.histories.own, self.histories.compare

@@ -136,14 +136,17 @@ def change_membership(server: Server, wanted: MemberOrder) -> None:
             time.sleep(0.5)
 
 
-def lose_disk(server: Server, others: Server) -> None:
-    """Delete the node's data, then remove the node from the cluster and add it again."""
-    name = server.settings["node_name"]
+def lose_disk(server: Server, servers: list[Server]) -> None:
+    """Delete the node's data, remove the node from the cluster, and add it under a new name."""
+    name, new_name = server.settings["node_name"], server.settings["node_name"] + "x"
     port = int(server.settings["members"].split(f"{name}=127.0.0.1:")[1].split(",")[0].split("/")[0])
     server.kill()
     shutil.rmtree(server.data)
-    change_membership(others, MemberOrder("remove", name))
-    change_membership(others, MemberOrder("add", name, "127.0.0.1", port, name == "n3"))
+    change_membership(servers[0], MemberOrder("remove", name))
+    change_membership(servers[0], MemberOrder("add", new_name, "127.0.0.1", port, name.startswith("n3")))
+    for each in servers[1:]:
+        each.settings["members"] = each.settings["members"].replace(f"{name}=", f"{new_name}=")
+    server.settings["node_name"] = new_name
     server.settings["joining"] = "true"
 
 
@@ -156,7 +159,7 @@ def test_a_member_with_an_empty_disk(servers: list[Server]) -> None:
         for number in range(ROUNDS):
             wait_for("journal_begins", *servers, least=status(first)["journal_begins"] + 1)
             for server in servers[1:]:
-                lose_disk(server, first)
+                lose_disk(server, servers)
                 if FUZZ and number:
                     server.launch()
                     time.sleep(chance.uniform(0.1, 5))

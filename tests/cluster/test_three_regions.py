@@ -730,38 +730,6 @@ def test_storage_view_ahead_of_the_journal(cluster: LocalCluster) -> None:
     assert rows(cluster, other) == rows(cluster, leader)
 
 
-def test_a_lost_disk(cluster: LocalCluster) -> None:
-    """Replace a disk by the operator's procedure: remove, add, start on an empty directory, promote.
-
-    Without this procedure the node refuses to start.
-    """
-    leader = lead(cluster)
-    victim = next(name for name in full_nodes(cluster) if name != leader)
-    cluster.kill(victim)
-    shutil.rmtree(cluster.data(victim))
-    cluster.send_admin_request(MemberOrder("remove", victim))
-    file = cluster.directory / victim / "boreal.toml"
-    file.write_text("joining = true\n" + file.read_text())
-    insert_until_committed(cluster, leader, 10_000)
-    cluster.send_admin_request(MemberOrder("add", victim, "127.0.0.1", cluster.node(victim).peer_port))
-    cluster.start(victim)
-    cluster.wait_until_ready([victim])
-    assert rows(cluster, victim) == rows(cluster, leader)
-
-    def promoted() -> bool:
-        try:
-            cluster.send_admin_request(MemberOrder("promote", victim))
-        except ControlError as error:
-            assert "caught up" in str(error)
-            return False
-        return True
-
-    eventually(promoted)
-    cluster.send_admin_request(LeaderOrder(victim))
-    eventually(lambda: cluster.leader() == victim)
-    insert_until_committed(cluster, victim, 10_001)
-
-
 def test_all_nodes_killed_simultaneously(cluster: LocalCluster) -> None:
     """After a cluster-wide power failure no acknowledged commit is missing, with two or all three nodes back."""
     expected = rows(cluster, lead(cluster))
@@ -775,3 +743,24 @@ def test_all_nodes_killed_simultaneously(cluster: LocalCluster) -> None:
     cluster.start("n2")
     cluster.wait_until_ready(["n2"])
     assert rows(cluster, "n2") == [*expected, 11_000]
+
+
+def test_a_lost_member_is_replaced(cluster: LocalCluster) -> None:
+    """A new member takes the place of a founder, which stops when it returns. The other tests need that founder."""
+    leader = lead(cluster)
+    victim = next(name for name in full_nodes(cluster) if name != leader)
+    cluster.kill(victim)
+    cluster.send_admin_request(MemberOrder("remove", victim))
+    insert_until_committed(cluster, leader, 12_000)
+    with pytest.raises(ControlError, match="a new member needs a new name"):
+        cluster.send_admin_request(MemberOrder("add", victim, "127.0.0.1", cluster.node(victim).peer_port))
+
+    cluster.join("n6", vote=True)
+    assert rows(cluster, "n6") == rows(cluster, leader)
+    cluster.send_admin_request(LeaderOrder("n6"))
+    eventually(lambda: cluster.leader() == "n6")
+    insert_until_committed(cluster, "n6", 12_001)
+
+    cluster.start(victim)
+    assert exit_status(cluster, victim) == EXIT_JOURNAL
+    assert f"{victim} was removed from the cluster" in cluster.log(victim).read_text()

@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import subprocess
 import sys
-from contextlib import ExitStack, chdir
+from contextlib import ExitStack, chdir, suppress
 from pathlib import Path
 
 import pytest
 
+from deploy.server.admin.api import ControlError, LeaderOrder, MemberOrder, send_admin_request
 from loadtest.builds import RELEASE_0_2_0, checkout
 from tests.cluster.test_moving_consumer import value_of, wait_until
 from tests.deploy.control.fleet.fleets import EAST, Fleet, boreal, until
@@ -57,6 +58,50 @@ def test_catch_up_between_builds(tmp_path: Path) -> None:
             inserted += [value_of(each, INSERT) for each in cluster.members]
         assert inserted == list(range(1, 10))
         catch_up("n5", previous)
+
+
+def test_removals_while_a_member_runs_release_0_2_0(tmp_path: Path) -> None:
+    """That release reads the entries, snapshots and rejections that list removed names, and can remove a member."""
+    cluster = ScaleOut(tmp_path, members=3, storage_nodes=0, gateways=0, member_roles="journal,storage,frontend")
+    first, second, third = cluster.members
+    current = first.checkout
+
+    def is_done(node: Server, order: LeaderOrder | MemberOrder) -> bool:
+        with suppress(ControlError):
+            send_admin_request(node.data, order)
+            return True
+        return False
+
+    def order_at(leader: Server, order: MemberOrder) -> None:
+        def attempt() -> bool:
+            for other in {first, second} - {leader}:
+                is_done(other, LeaderOrder(leader.settings["node_name"]))
+            return is_done(leader, order)
+
+        until(attempt)
+
+    with checkout(RELEASE_0_2_0) as previous:
+        second.checkout = third.checkout = previous
+        with cluster:
+            with first.connect() as connection:
+                connection.execute("CREATE TABLE t (id bigint PRIMARY KEY)")
+
+            # A member of the old release misses its removal, and gets the reason from the new one.
+            assert third.stop() == 0
+            order_at(first, MemberOrder("remove", "n3", is_repeatable=True))
+            assert [value_of(each, INSERT) for each in (first, second)] == [1, 2]
+            third.launch()
+            wait_until(lambda: "n3 was removed from the cluster" in third.log.read_text())
+            third.kill()
+
+            # The two members exchange their releases, so that each reads the files of the other release.
+            first.checkout, second.checkout = previous, current
+            for member in (first, second):
+                assert member.stop() == 0
+                member.start()
+            order_at(first, MemberOrder("add", "n4", "127.0.0.1", free_port(), is_repeatable=True))
+            order_at(first, MemberOrder("remove", "n4", is_repeatable=True))
+            assert [value_of(each, INSERT) for each in (first, second)] == [3, 4]
 
 
 @pytest.mark.parametrize("commit", ["679c49a5", "3582c461", UNRELEASED])

@@ -18,7 +18,7 @@ from collections import Counter
 from dataclasses import replace
 
 from tests.simulation.mutants import MUTANTS, Mutant, is_assertion, seeds_needed, without_assertions
-from tests.simulation.run import ONE_REGION, SCALE_OUT, SQL, Plan, Result, run_seed
+from tests.simulation.run import MEMBERSHIP, ONE_REGION, SCALE_OUT, SQL, Plan, Result, run_seed
 from tests.simulation.scale_out_mutants import SCALE_OUT_MUTANTS
 from tests.simulation.stories import SEED, STORIES, run_story
 
@@ -36,6 +36,7 @@ def main() -> int:
     parser.add_argument("--sql", action="store_true", help="clients speak SQL to the members")
     parser.add_argument("--region", action="store_true", help="like --sql, with all nodes in one region")
     parser.add_argument("--scale-out", action="store_true", help="stateless gateways, storage nodes, tiny ranges")
+    parser.add_argument("--membership", action="store_true", help="members are replaced all the time")
     parser.add_argument("--hashes", action="store_true", help="print the hash of each seed's output")
     arguments = parser.parse_args()
     if arguments.mutants:
@@ -49,6 +50,8 @@ def main() -> int:
         return 0
     if arguments.scale_out:
         plan = SCALE_OUT
+    elif arguments.membership:
+        plan = MEMBERSHIP
     elif arguments.region:
         plan = replace(ONE_REGION, seconds=Plan.seconds)
     elif arguments.sql:

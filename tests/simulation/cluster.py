@@ -12,6 +12,8 @@ process.
 from __future__ import annotations
 
 import asyncio
+import errno
+import re
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import asdict, dataclass, field
@@ -21,7 +23,7 @@ from typing import Any
 from journal.configuration import Peer
 from journal.disk_files import read_file, write_file
 from journal.environment import Environment
-from journal.errors import BorealError, DamagedEntry, NodeFatal
+from journal.errors import BorealError, DamagedEntry, DirectoryLost, MemberRemoved, NodeFatal
 from journal.feeds.catch_up import LogRestored
 from journal.runtime.repair import ArchivedEvents
 from journal.runtime.replica import Replica, ReplicaSettings
@@ -64,8 +66,29 @@ REPLICA_SETTINGS = ReplicaSettings(
 """Replica settings with small limits, so that every bound, segment rollover and truncation occurs within seconds."""
 
 
-WITHOUT_DISK = "a voter without a disk"
-"""A reason for which a node may stop itself (see `SimulatedNode.expected_failures`)."""
+@dataclass(frozen=True)
+class Failure:
+    """One kind of error with which a node may stop itself (see `SimulatedNode.expected_failures`).
+
+    Attributes:
+        error_type: The exact class. A subclass is another failure.
+        code: The errno of the OSError that its message quotes, or None if there is none.
+    """
+
+    error_type: type[BorealError]
+    code: int | None = None
+
+    @classmethod
+    def of(cls, error: BorealError) -> Failure:
+        """Return the kind of an error."""
+        quoted = re.search(r"\[Errno (\d+)\]", str(error))
+        return cls(type(error), int(quoted[1]) if quoted else None)
+
+
+FSYNC_FAILED = Failure(NodeFatal, errno.EIO)
+DISK_FULL = Failure(NodeFatal, errno.ENOSPC)
+WITHOUT_DISK = Failure(DirectoryLost)
+REMOVED = Failure(MemberRemoved)
 
 
 @dataclass(frozen=True)
@@ -142,9 +165,10 @@ class SimulatedNode:
     Attributes:
         process: The node's current incarnation, or None while it is down.
         replica, rows: The replica and storage view of that incarnation.
-        expected_failures: The reasons for which the node may currently stop itself. Empty if it must not.
+        place: Decides the node's region and distances. A successor has that of its predecessor.
+        expected_failures: The errors with which the node may currently stop itself. Any other one fails the run.
         is_damaged: True from damage to the disk until a scrub has found nothing more.
-        absent: True if the node should not be a member and must not be started.
+        absent: True if the node must not be started.
         joining: True if the node, when started with an empty disk, waits to be added to the cluster.
         boot_id: As in `Environment`. Without one, every start is like the first after a reboot.
     """
@@ -152,7 +176,7 @@ class SimulatedNode:
     def __init__(self, cluster: Cluster, number: int, name: str = "") -> None:
         chance = cluster.chance
         self.cluster = cluster
-        self.number = number
+        self.number = self.place = number
         self.name = name or f"n{number}"
         self.disk = SimulatedDisk()
         self.image: SimulatedDisk | None = None
@@ -172,7 +196,7 @@ class SimulatedNode:
         self.stopped_at = float("inf")  # known only after `sleep`
         self._has_demand = False
         self.started = self.is_damaged = False
-        self.expected_failures: set[str] = set()
+        self.expected_failures: set[Failure] = set()
         self.witness = self.name == cluster.shape.witness
         self.serves_sql = not self.witness
         self.founder = number <= cluster.shape.voters
@@ -195,6 +219,11 @@ class SimulatedNode:
     def up(self) -> bool:
         """Return whether the node's replica is serving."""
         return self.started and self.process is not None
+
+    @property
+    def is_removed(self) -> bool:
+        """Return whether the operator has asked to remove this node for good."""
+        return REMOVED in self.expected_failures
 
     def start(self) -> None:
         """Boot the node in a new process, which recovers the replica and then serves."""
@@ -219,9 +248,8 @@ class SimulatedNode:
 
     async def _run(self, process: Process) -> None:
         cluster, environment = self.cluster, self._environment()
-        peers = [
-            Peer(each.name, each.name, 1, each.witness) for each in cluster.nodes if each is not self and each.founder
-        ]
+        known = [each for each in cluster.nodes if each.founder] if self.founder else cluster.members
+        peers = [Peer(each.name, each.name, 1, each.witness) for each in known if each is not self]
         settings = cluster.replica_settings(self)
         replica = self.replica = Replica(environment, settings, address=(self.name, 1), peers=peers)
         replica.archived_events = cluster.archived_events
@@ -255,16 +283,23 @@ class SimulatedNode:
         return min(seconds, SYNCHRONIZATION_SECONDS_MAX)
 
     def _failed(self, process: Process, error: BorealError) -> None:
-        """Handle a replica that stopped itself: exit the process and restart it, as a supervisor would."""
+        """Handle a replica that stopped itself: exit the process, and restart it unless it was removed."""
         self.cluster.stopped_by.append(error)
         if not process.alive:
             return
         self.cluster.trace(self.name, f"stops with a fatal error: {error}")
-        if not self.expected_failures and not (self.is_damaged and isinstance(error, DamagedEntry | LogRestored)):
-            self.cluster.unexpected(f"{self.name} stopped by itself: {error}")
+        if not self._is_expected(error):
+            self.cluster.unexpected(f"{self.name} stopped by itself: {type(error).__name__}: {error}")
+        elif isinstance(error, MemberRemoved):
+            self.absent = True
+            self.cluster.count("removed member stopped")
         self.cluster.count("stopped by itself")
         self.crash(Loss.NOTHING)
         self.cluster.loop.call_later(0.5, self.start_unless_up, context=self.cluster.context)
+
+    def _is_expected(self, error: BorealError) -> bool:
+        is_repair = self.is_damaged and isinstance(error, DamagedEntry | LogRestored)
+        return is_repair or Failure.of(error) in self.expected_failures
 
     def crash(self, loss: Loss) -> None:
         """Stop the machine immediately, so that it runs, sends and writes nothing more."""
@@ -278,7 +313,7 @@ class SimulatedNode:
         self.disk = before.after_crash(cluster.chance, loss)
         if loss is Loss.SOME and _is_torn(before, self.disk):
             cluster.count("torn write")
-        self.expected_failures.discard("fsync fails")
+        self.expected_failures.discard(FSYNC_FAILED)
         self.process = self.replica = None
         self.stopped_at, self._has_demand = float("inf"), False
         self.started = False
@@ -368,7 +403,7 @@ class Cluster:
         flood: Callback that makes clients on a node propose many transactions without waiting for verdicts.
 
     Attributes:
-        nodes: The members and spares.
+        nodes: The members, spares and removed members.
         clients: The gateways and storage nodes, which are clients of the journal (`tests.simulation.scale_out`).
         counts: How often each fault and each consequence occurred, which shows what a run exercised.
         stopped_by: The errors with which replicas stopped themselves.
@@ -407,10 +442,22 @@ class Cluster:
         for one in self.machines:
             for other in self.machines:
                 if one is not other:
-                    link = self.network.link(one.name, other.name)
-                    pair = (min(one.number, other.number) + max(one.number, other.number)) % 3
-                    link.seconds = self.geography.seconds[pair]
-                    link.jitter = self.geography.jitter
+                    self._lay_link(one, other)
+
+    def _lay_link(self, source: SimulatedNode, target: SimulatedNode) -> None:
+        link = self.network.link(source.name, target.name)
+        link.seconds = self.geography.seconds[(source.place + target.place) % 3]
+        link.jitter = self.geography.jitter
+
+    def add_successor(self, predecessor: SimulatedNode) -> SimulatedNode:
+        """Return a new machine with a new name, and the place and role of `predecessor`. It is not started."""
+        node = SimulatedNode(self, len(self.nodes) + 1)
+        node.place, node.witness, node.serves_sql = predecessor.place, predecessor.witness, predecessor.serves_sql
+        for other in self.nodes:
+            self._lay_link(node, other)
+            self._lay_link(other, node)
+        self.nodes.append(node)
+        return node
 
     def replica_settings(self, node: SimulatedNode) -> ReplicaSettings:
         """Return the replica settings for `node`."""
@@ -421,7 +468,7 @@ class Cluster:
             "joining": node.joining,
             "witness": node.witness,
             "leader_preferred": shape.preferred,
-            "region": REGIONS[self.nodes.index(node) % 3] if shape.has_regions else self.settings.region,
+            "region": REGIONS[(node.place - 1) % 3] if shape.has_regions else self.settings.region,
             "stopped_at": node.stopped_at,
         }
         return ReplicaSettings(**{**asdict(self.settings), **own})
@@ -433,17 +480,17 @@ class Cluster:
     @property
     def machines(self) -> list[SimulatedNode]:
         """Return every node that a fault can strike."""
-        return [*self.nodes, *self.clients]
+        return [node for node in (*self.nodes, *self.clients) if not (node.is_removed and node.absent)]
 
     @property
     def sql_nodes(self) -> list[SimulatedNode]:
         """Return the nodes to which SQL clients connect. Some may be absent."""
-        return [node for node in self.clients or self.nodes if node.serves_sql]
+        return [node for node in self.clients or self.nodes if node.serves_sql and not node.is_removed]
 
     @property
     def members(self) -> list[SimulatedNode]:
         """Return the nodes that should be members of the cluster."""
-        return [node for node in self.nodes if not node.absent]
+        return [node for node in self.nodes if not node.absent and not node.is_removed]
 
     @property
     def leader(self) -> SimulatedNode | None:

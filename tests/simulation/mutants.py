@@ -30,6 +30,7 @@ from journal.adjudication.adjudicator import Adjudicator
 from journal.adjudication.early_apply import EarlyApplyQueue
 from journal.adjudication.generations import Generations
 from journal.adjudication.state_machine import StateMachine
+from journal.errors import MemberRemoved
 from journal.event import Outcome, Verdict, WriteKind
 from journal.log.raft_log import RaftLog
 from journal.proposals.large_transaction import LargeTransaction
@@ -37,7 +38,7 @@ from journal.proposals.queue import ProposalQueue
 from journal.proposals.transaction_ids import IdMark
 from journal.raft.consensus import Consensus
 from journal.raft.membership import Membership
-from journal.raft.transport import PeerTransport
+from journal.raft.transport import PeerTransport, TurnedAway
 from journal.reads.in_flight import InFlight
 from journal.runtime.driver import Driver
 from journal.runtime.leases import ReadLeases
@@ -45,15 +46,12 @@ from journal.runtime.members import Members
 from journal.value_chunks import PIECE, ChunkAssembler
 from storage.mvcc.store import VersionedStore
 from tests.simulation.assertions import ROOT, FailedAssertion
-from tests.simulation.run import SQL, Plan, run_seed
+from tests.simulation.run import MEMBERSHIP, REUSED_NAMES, SQL, Plan, run_seed
 
 CRASHES = Plan(fault_pause_seconds=0.1, faults=("crash", "crash_all", "slow_disk"))
 REORDERING = Plan(fault_pause_seconds=0.1, pause_seconds=0.01, clients=3, faults=("cut", "crash", "slow_link"))
 DETOURS = Plan(fault_pause_seconds=0.1, pause_seconds=0.01, nodes_count=3, faults=("slow_link", "transfer"))
 """A plan in which a proposal is in flight to one leader while another leader is asked for its status."""
-REPLACEMENTS = Plan(
-    fault_pause_seconds=0.15, pause_seconds=0.01, nodes_count=3, faults=("replace", "crash", "slow_disk", "cut")
-)
 CLOCKS = Plan(fault_pause_seconds=0.1, faults=("crash", "crash_all", "jump_clock", "isolate"))
 RETURNS = Plan(pause_seconds=0.01, nodes_count=5, fault_pause_seconds=0.8, faults=("return_of_the_leader",))
 
@@ -324,6 +322,45 @@ def _believe_the_predecessor(original: Callable[..., Any]) -> Callable[..., Any]
 
 def _remember_leavers(original: Callable[..., Any]) -> Callable[..., Any]:
     return lambda self, name, identity, added: self.identities.refusal(name, identity, added)
+
+
+# The next three are faults of release 0.2.0.
+
+
+def _stop_on_stale_rejections(original: Callable[..., Any]) -> Callable[..., Any]:
+    def on_turned_away(self: Any, name: str, answer: TurnedAway) -> None:
+        """Conclude the removal from the rejections of a majority, however old they are."""
+        original(self, name, answer)
+        if self._consensus.abstains or answer.index <= self._applier.index:
+            return
+        own, voters = self._settings.name, self._consensus.voters
+        has_majority = sum(each in voters for each in self.turned_away_by) > len(voters) // 2
+        if has_majority and self._membership.configuration.member(own) is not None:
+            self._lifetime.fail(MemberRemoved(f"{own} was removed from the cluster while it was offline"))
+
+    return on_turned_away
+
+
+def _stop_in_backlog(original: Callable[..., Any]) -> Callable[..., Any]:
+    def on_applied(self: Any, index: int) -> None:
+        """Take the newest configuration in the log for the cluster's."""
+        original(self, index)
+        own = self._settings.name
+        if index == self._membership.index and self._membership.configuration.member(own) is None:
+            raise MemberRemoved(f"{own} was removed from the cluster")
+
+    return on_applied
+
+
+def _removed_keeps_running(original: Callable[..., Any]) -> Callable[..., Any]:
+    def on_turned_away(self: Any, name: str, answer: TurnedAway) -> None:
+        """Take a member whose removal is in its log, but not applied, for a node that has yet to be added."""
+        own, membership = self._settings.name, self._membership
+        is_leaving = membership.at(self._applier.index).member(own) and not membership.configuration.member(own)
+        if not is_leaving:
+            original(self, name, answer)
+
+    return on_turned_away
 
 
 # ---- the replica ----------------------------------------------------------------------------------------------------
@@ -630,7 +667,7 @@ MUTANTS: dict[str, Mutant] = {
         "_use",
         _believe_the_predecessor,
         400,
-        REPLACEMENTS,
+        REUSED_NAMES,
     ),
     "remember_leavers": Mutant(
         "the directory of a member that leaves is remembered for who is added next",
@@ -638,7 +675,31 @@ MUTANTS: dict[str, Mutant] = {
         "identity_refusal",
         _remember_leavers,
         400,
-        REPLACEMENTS,
+        REUSED_NAMES,
+    ),
+    "stop_on_stale_rejections": Mutant(
+        "a new member stops on rejections from before its addition",
+        Members,
+        "on_turned_away",
+        _stop_on_stale_rejections,
+        200,
+        MEMBERSHIP,
+    ),
+    "stop_in_backlog": Mutant(
+        "a new member stops on a configuration from before its addition",
+        Members,
+        "on_applied",
+        _stop_in_backlog,
+        200,
+        MEMBERSHIP,
+    ),
+    "removed_keeps_running": Mutant(
+        "a member that has its removal in its log ignores rejections",
+        Members,
+        "on_turned_away",
+        _removed_keeps_running,
+        200,
+        MEMBERSHIP,
     ),
     "ids_without_mark": Mutant(
         "ids of transactions begin at the clock after a restart", IdMark, "write", _nothing, 40, CLOCKS, first_seed=3

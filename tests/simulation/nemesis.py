@@ -17,10 +17,11 @@ from random import Random
 from journal.proposals.transaction_status import CLOCKS_APART_US_MAX
 from tests.journal.simulated import Loss
 from tests.simulation import link_faults
-from tests.simulation.cluster import Cluster, SimulatedNode
+from tests.simulation.cluster import DISK_FULL, FSYNC_FAILED, Cluster, DiskPace, SimulatedNode
 from tests.simulation.damage import damage_disk
 from tests.simulation.leadership import ambush, return_of_the_leader, sleep, transfer
-from tests.simulation.members import Operator, grow, move_vote, replace
+from tests.simulation.members import Operator, grow, move_vote, replace, reuse_name
+from tests.simulation.network import Link
 
 Undo = Callable[[], None]
 Faults = dict[str, tuple[int, Callable[["Nemesis", Cluster], bool]]]
@@ -68,7 +69,7 @@ class Nemesis:
             names = tuple(sorted(self.chance.sample(names, self.chance.randrange(1, 5))))
         self._names = names
         self._weights = [known[name][0] for name in names]
-        self.operator = Operator(cluster)
+        self.operator = Operator(cluster, self._delay_addition)
 
     async def strike(self, seconds: float) -> None:
         """Inject faults for `seconds` of virtual time, then heal them all."""
@@ -129,6 +130,34 @@ class Nemesis:
     def seconds(self) -> float:
         """Return a random fault duration, usually near the election timeout, where faults are most disruptive."""
         return self.chance.choice((0.05, 0.3, 0.6, 1.2)) * (0.5 + self.chance.random())
+
+    def _delay_addition(self, node: SimulatedNode) -> None:
+        """Let the entry that adds a node overtake the answers of some followers, and make the node slow to apply it."""
+        cluster, leader, chance = self._cluster, self._cluster.leader, self.chance
+        if self.healed or leader is None or not {"isolate", "slow_link", "slow_disk"} <= {*self._names}:
+            return
+
+        seconds = 0.5 + chance.random()  # These faults have to overlap.
+        for follower in cluster.members:
+            if follower not in (leader, node) and chance.random() < 0.5:
+                link = cluster.network.link(follower.name, node.name)
+                factor = 1 + chance.random() * 0.1 / link.seconds
+                self._slow_down(link, factor, f"{follower.name} → {node.name}", seconds)
+                ways = [(leader.name, follower.name)]
+                self.block(cluster, ways, f"{follower.name} cannot hear {leader.name}", seconds=seconds)
+        if chance.random() < 0.7:
+            factor = 1 + chance.random() * 0.2 / node.pace.jitter
+            self._slow_down(node.pace, factor, f"the disk of {node.name}", seconds)
+
+    def _slow_down(self, part: Link | DiskPace, factor: float, what: str, seconds: float = 0.0) -> None:
+        """Multiply the delays of a link or a disk for `seconds`, or for a random time."""
+        self._cluster.trace("-", f"{what} is {factor:.0f} times slower")
+        part.slow *= factor
+
+        def normal() -> None:
+            part.slow /= factor
+
+        self.last(seconds or self.seconds(), normal)
 
     # ---- faults -----------------------------------------------------------------------------------------------------
 
@@ -238,14 +267,7 @@ class Nemesis:
         """Multiply the latency of one direction of a link for a while."""
         one, other = self.chance.sample(cluster.machines, 2)
         link = cluster.network.link(one.name, other.name)
-        factor = self.chance.choice((3.0, 20.0, 100.0))
-        cluster.trace("-", f"{one.name} → {other.name} is {factor:.0f} times slower")
-        link.slow *= factor
-
-        def normal() -> None:
-            link.slow /= factor
-
-        self.last(self.seconds(), normal)
+        self._slow_down(link, self.chance.choice((3.0, 20.0, 100.0)), f"{one.name} → {other.name}")
         return True
 
     def degrade(self, cluster: Cluster) -> bool:
@@ -293,14 +315,7 @@ class Nemesis:
     def slow_disk(self, cluster: Cluster) -> bool:
         """Multiply one node's fsync latency for a while."""
         node = self.victim(cluster.nodes)
-        factor = self.chance.choice((10.0, 100.0, 500.0))
-        cluster.trace(node.name, f"disk is {factor:.0f} times slower")
-        node.pace.slow *= factor
-
-        def normal() -> None:
-            node.pace.slow /= factor
-
-        self.last(self.seconds(), normal)
+        self._slow_down(node.pace, self.chance.choice((10.0, 100.0, 500.0)), f"the disk of {node.name}")
         return True
 
     def fail_synchronize(self, cluster: Cluster) -> bool:
@@ -309,7 +324,7 @@ class Nemesis:
         if node.process is None:
             return False
         cluster.trace(node.name, "an fsync will fail")
-        node.expected_failures.add("fsync fails")
+        node.expected_failures.add(FSYNC_FAILED)
         node.disk.fail("synchronize", errno.EIO, after=self.chance.randrange(4))
         return True
 
@@ -344,13 +359,13 @@ class Nemesis:
         if node.process is None or disk.capacity_bytes is not None:
             return False
         cluster.trace(node.name, "disk is full")
-        node.expected_failures.add("disk is full")
+        node.expected_failures.add(DISK_FULL)
         disk.capacity_bytes = disk.used_bytes()
 
         def free() -> None:
             cluster.trace(node.name, "disk has space again")
             node.disk.capacity_bytes = None
-            node.expected_failures.discard("disk is full")
+            node.expected_failures.discard(DISK_FULL)
 
         self.last(self.seconds(), free)
         return True
@@ -384,6 +399,7 @@ ON_REQUEST: Faults = {
     "sleep": (8, sleep),
     "old_image": (24, Nemesis.old_image),
     "move_vote": (12, move_vote),
+    "reuse_name": (2, reuse_name),
     "damage_disk": (16, damage_disk),
 }
 """Faults that occur only if a plan names them."""

@@ -14,7 +14,7 @@ import logging
 import sys
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from random import Random
@@ -33,6 +33,7 @@ from tests.simulation.cluster import GEOGRAPHIES, Cluster, SimulatedNode
 from tests.simulation.history import History
 from tests.simulation.lists import LIST_SCHEMA, ListClient
 from tests.simulation.loop import Process, SimulatedLoop, current_process
+from tests.simulation.members import require_removed_to_stop
 from tests.simulation.nemesis import Nemesis
 from tests.simulation.raftcheck import RaftObserver
 from tests.simulation.range_faults import RangeFaults
@@ -72,6 +73,9 @@ class Plan:
         value_bytes: The size of one value in each large transaction, or 0 to size it like the other values.
         region: The region of all nodes, which then share their row locks. If empty, each node keeps its own.
         has_regions: Whether the members are in three regions with every seed.
+        varies_limits: Whether the seed picks how much of a backlog is sent at a time, when logs are compacted, and how
+            soon a rejected node tries again.
+        records_removals: If False, configurations list no removed names, like those that release 0.2.0 writes.
         scale_out: Whether the members have no tables, and clients send SQL to stateless gateways.
         scenario: With `scale_out`, what to do instead of injecting faults. It gets a client of its own.
     """
@@ -87,12 +91,30 @@ class Plan:
     value_bytes: int = 0
     region: str = ""
     has_regions: bool = False
+    varies_limits: bool = False
+    records_removals: bool = True
     scale_out: bool = False
     scenario: Callable[[ScaleOut, SqlClient], Awaitable[None]] | None = None
 
 
 SQL = Plan(seconds=2.0, nodes_count=3, clients=1, pause_seconds=0.03, fault_pause_seconds=0.4, sql=True)
 ONE_REGION = replace(SQL, clients=2, region="north")
+MEMBERSHIP = Plan(
+    seconds=12.0,
+    clients=1,
+    pause_seconds=0.15,
+    fault_pause_seconds=0.2,
+    faults=(*("replace",) * 12, "grow", "crash", "pause", "isolate", "cut", "slow_link", "slow_disk", "transfer"),
+    varies_limits=True,
+)
+"""A plan in which a replacement begins soon after the last has ended, among faults that leave time to finish it."""
+REUSED_NAMES = Plan(
+    fault_pause_seconds=0.15,
+    pause_seconds=0.01,
+    nodes_count=3,
+    faults=("reuse_name", "crash", "slow_disk", "cut"),
+    records_removals=False,
+)
 SCALE_OUT = Plan(seconds=6.0, nodes_count=3, clients=2, pause_seconds=0.09, fault_pause_seconds=0.5, scale_out=True)
 
 
@@ -183,13 +205,25 @@ def run_seed(seed: int, plan: Plan | None = None) -> Result:
     return result
 
 
+@contextmanager
+def _constants(seed: int, plan: Plan) -> Iterator[None]:
+    """Replace the constants of the journal that the plan changes."""
+    with ExitStack() as stack:
+        if plan.varies_limits:
+            pause_seconds = Random(f"{seed}/rejections").choice((0.01, 0.1, 2.0))
+            stack.enter_context(patch("journal.raft.transport._TURNED_AWAY_SECONDS", pause_seconds))
+        if not plan.records_removals:
+            stack.enter_context(patch("journal.configuration.REMOVED_MAX", 0))
+        yield
+
+
 def _run_seed(seed: int, plan: Plan) -> Result:
     chance = Random(f"{seed}/run")
     loop = SimulatedLoop(lambda: 0.0005 + chance.random() * 0.002)
     # An iterator may briefly keep a crashed node's database open, and the database may create a file while its
     # directory is being removed.
     files = TemporaryDirectory(ignore_cleanup_errors=True, dir=scratch_directory() if plan.scale_out else None)
-    with deterministic_world(), virtual_slices(loop), files as directory:
+    with deterministic_world(), virtual_slices(loop), _constants(seed, plan), files as directory:
         run = _Run(seed, plan, loop, Path(directory))
         try:
             with nullcontext() if run.scale_out is None else run.scale_out.running(), run.checking_leases():
@@ -224,13 +258,21 @@ class _Run:
             flood=self._flood,
         )
         self._cluster.settings = replace(self._cluster.settings, region=plan.region)
+        if plan.varies_limits:
+            chance = Random(f"{seed}/limits")
+            self._cluster.settings = replace(
+                self._cluster.settings,
+                peer_bytes_in_flight_max=chance.choice((2 << 10, 1 << 20)),
+                compact_bytes=chance.choice((24 << 10, 1 << 20)),
+                lagging_bytes_max=chance.choice((24 << 10, 1 << 20)),
+            )
         self._observer = RaftObserver(self._cluster, self._history.violation, self._trace)
         self._cluster.on_disk_lost = self._observer.forget
         self._sql_nodes = SqlNodes(self._cluster, directory) if plan.sql else None
         if self._sql_nodes is not None:
             self._cluster.on_crashed = self._sql_nodes.crash
         self.scale_out = ScaleOut(self._cluster, directory) if plan.scale_out else None
-        self._nodes = {node.name: node for node in self._cluster.nodes}
+        self._nodes: dict[str, SimulatedNode] = {}  # those that have started
         loop.after_step = self._after_step
 
     def run(self) -> Result:
@@ -276,6 +318,7 @@ class _Run:
             self._sql_nodes.close()
 
     def _on_started(self, node: SimulatedNode) -> None:
+        self._nodes[node.name] = node
         self._observer.attach(node)
         if self.scale_out is not None:
             self.scale_out.start_member(node)
@@ -335,6 +378,7 @@ class _Run:
             OPERATOR_SECONDS,
             "the membership does not become what it should",
         )
+        await require_removed_to_stop(cluster)
         await asyncio.sleep(0.3)
         self._working = False
         if working:
@@ -348,7 +392,7 @@ class _Run:
         await cluster.wait_for(self._agree, AGREEMENT_SECONDS, "the nodes do not agree")
         self._problems += check_logs(cluster)
         if self._sql_nodes is None:
-            self._problems += check_history(cluster.nodes[0], history)
+            self._problems += check_history(cluster.members[0], history)
         else:
             if self._plan.region or cluster.shape.has_regions:
                 await asyncio.sleep(1.0)  # the last releases are still on their way to the lock manager

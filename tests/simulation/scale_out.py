@@ -37,6 +37,7 @@ from frontend.services.node_leases import LeaseLost
 from frontend.wire.codec.limits import WireLimits
 from journal.channel import encode
 from journal.environment import Environment
+from journal.errors import BorealError
 from journal.event import Event, Proposal, Verdict
 from journal.log.event_log import EventLog
 from journal.log.event_segments import RetentionPoint
@@ -224,13 +225,10 @@ class JournalClientNode(SimulatedNode):
 
         propose(proposal, decided)
 
-    def _failed(self, process: Process, error: Any) -> None:
-        """Restart the node. It may stop by itself only if it has been away for so long that it must start afresh."""
+    def _is_expected(self, error: BorealError) -> bool:
+        """Check whether the node has been away for so long that it must start afresh."""
         is_outdated = isinstance(error, EventsUnavailable) and "any more" in str(error)
-        if is_outdated or isinstance(error, LeaseLost | NoMember):
-            self.expected_failures.add("away for too long")
-        super()._failed(process, error)
-        self.expected_failures.clear()
+        return is_outdated or isinstance(error, LeaseLost | NoMember)
 
     def crash(self, loss: Loss) -> None:
         """Kill the process. A storage node loses what it has not flushed, and a gateway everything."""

@@ -18,7 +18,7 @@ from journal.event import EntryKind, Event, Proposal, WriteKind
 from journal.settings import ReplicaSettings
 from tests.journal.simulated import Loss
 from tests.simulation.checks import check_logs
-from tests.simulation.cluster import REPLICA_SETTINGS, Cluster, SimulatedNode
+from tests.simulation.cluster import REPLICA_SETTINGS, WITHOUT_DISK, Cluster, SimulatedNode
 from tests.simulation.loop import Process, SimulatedLoop
 from tests.simulation.raftcheck import RaftObserver
 from tests.simulation.shape import Shape
@@ -137,7 +137,7 @@ class Stage:
 
     async def lose_disk(self, node: SimulatedNode) -> None:
         """Restart the machine with an empty disk as if it were new, and wait until it stops itself."""
-        node.expected_failures.add("its disk is lost")
+        node.expected_failures.add(WITHOUT_DISK)
         node.crash(Loss.EVERYTHING)
         node.lose_disk()
         node.joining = False
@@ -168,16 +168,17 @@ class Stage:
         """Wait until all members have applied the same entries, then check that their data is equal."""
         await self._until(self._agree, "the members do not agree")
         self.problems += check_logs(self.cluster)
-        self._trace("-", f"all members have events 1 to {self.cluster.nodes[0].rows.position} and the same rows")
+        self._trace("-", f"all members have events 1 to {self.cluster.members[0].rows.position} and the same rows")
 
     def others(self, node: SimulatedNode | None) -> list[SimulatedNode]:
         """Return all nodes except `node`."""
         return [each for each in self.cluster.nodes if each is not node]
 
     def _agree(self) -> bool:
-        reports = [node.replica.report() for node in self.cluster.nodes if node.up and node.replica is not None]
+        nodes = [node for node in self.cluster.nodes if not node.is_removed]
+        reports = [node.replica.report() for node in nodes if node.up and node.replica is not None]
         indices = {index for report in reports for index in (report.last_index, report.applied_index)}
-        return len(reports) == len(self.cluster.nodes) and len(indices) == 1
+        return len(reports) == len(nodes) and len(indices) == 1
 
     async def _until(self, condition: Callable[[], bool], otherwise: str) -> None:
         await self.cluster.wait_for(condition, _WAIT_SECONDS_MAX, otherwise)

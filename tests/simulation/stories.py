@@ -15,7 +15,6 @@ from itertools import chain
 from pathlib import Path
 from random import Random
 
-from journal.configuration import Change
 from tests.journal.simulated import Loss
 from tests.simulation.loop import SimulatedLoop
 from tests.simulation.members import Operator
@@ -74,7 +73,7 @@ async def partition(stage: Stage) -> None:
 
 
 async def replacement(stage: Stage) -> None:
-    """A member loses its disk. It is removed, and joins again with an empty disk."""
+    """A member loses its disk. It is removed, and a new member takes its place."""
     leader = await stage.started()
 
     stage.chapter("A member starts with an empty disk")
@@ -84,12 +83,10 @@ async def replacement(stage: Stage) -> None:
 
     stage.chapter("The operator removes the member")
     operator = Operator(stage.cluster)
-    await operator.change(Change.REMOVE, member)
+    await operator.remove(member)
 
-    stage.chapter("The operator empties the directory again and adds the member")
-    member.expected_failures.clear()
-    member.lose_disk()
-    await operator.join(member)
+    stage.chapter("The operator adds a new member")
+    await operator.join(stage.cluster.add_successor(member))
     await stage.end()
 
 

@@ -32,6 +32,7 @@ CONSEQUENCES = (
     "compaction",
     "log begun anew",
     "member removed",
+    "removed member stopped",
     "learner added",
     "learner promoted",
     "leadership transferred",

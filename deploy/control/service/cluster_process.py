@@ -255,9 +255,8 @@ def _noting_rejection(node: Node, directory: Path) -> Iterator[None]:
         if not isinstance(error, DamagedView | DamagedEntry):  # the next start repairs those
             write_note(directory, DAMAGED_NAME, BY_NODE)
         raise
-    except (DirectoryLost, MemberRemoved) as error:
-        if isinstance(error, DirectoryLost):
-            write_note(directory, LOST_NAME, "")
+    except (DirectoryLost, MemberRemoved):
+        write_note(directory, LOST_NAME, "")
         if node.replica.events.position == node.journal.position:
             _note_history(node)
             write_note(directory, POSITION_NAME, None)

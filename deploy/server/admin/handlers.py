@@ -140,8 +140,9 @@ class AdminHandlers:
         failure = await self._decided(lambda callback: replica.reads.barrier(callback, for_client=False))
         if failure is not None or replica.members.change_refusal:
             return False
-        if (known := replica.membership.configuration.member(order.name)) is None:
-            return order.change in ("demote", "remove")
+        configuration = replica.membership.configuration
+        if (known := configuration.member(order.name)) is None:
+            return order.change == "demote" or (order.change == "remove" and order.name in configuration.removed)
         consensus = replica.consensus
         is_caught_up = known.name == replica.name or (
             consensus.is_caught_up(known.name) and consensus.matched_index(known.name) >= known.added[1]

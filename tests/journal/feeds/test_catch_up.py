@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import errno
 from collections.abc import AsyncIterator, Callable, Sequence
+from itertools import product
 from random import Random
 from typing import Any, cast
 
@@ -20,6 +21,7 @@ import pytest
 from journal.adjudication.staging import Staging
 from journal.channel import Endpoint
 from journal.configuration import (
+    REMOVED_MAX,
     Change,
     Configuration,
     Member,
@@ -424,20 +426,20 @@ def test_voter_that_lost_its_disk_cannot_rejoin_directly() -> None:
         del cluster.replicas[number]
         leader = await cluster.leader()
         assert (await change(leader, Change.REMOVE, member_of(cluster, number))).committed
-        cluster.disks[number] = SimulatedDisk()
-        again = await cluster.start(number, joining=True)
-        await asyncio.wait_for(reached(again, 1), 10)
-        assert (await change(leader, Change.ADD, member_of(cluster, number))).committed
+        successor = await cluster.start(3, joining=True)
+        await asyncio.wait_for(reached(successor, 1), 10)
+        assert (await change(leader, Change.ADD, member_of(cluster, 3))).committed
         await cluster.commit(2)
-        await asyncio.wait_for(reached(again, 2), 10)
-        await promote(leader, member_of(cluster, number))
+        await asyncio.wait_for(reached(successor, 2), 10)
+        await promote(leader, member_of(cluster, 3))
         await cluster.agree(2)
 
-    three(work)
+    three(work, total=4)
 
 
 def test_fragments_of_a_lost_member_do_not_block_its_replacement(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("journal.runtime.feeds.STALLED_SECONDS_MAX", 0.05)
+    monkeypatch.setattr("journal.configuration.REMOVED_MAX", 0)  # only a successor of the same name has to wait
 
     async def work(cluster: Cluster) -> None:
         follower = (await cluster.followers())[0]
@@ -458,6 +460,22 @@ def test_fragments_of_a_lost_member_do_not_block_its_replacement(monkeypatch: py
     three(work)
 
 
+def test_configuration_keeps_the_newest_removed_names() -> None:
+    def after(configuration: Configuration, change: Change, number: int) -> Configuration | str:
+        return changed(configuration, change, Member(f"node-{number}", "h", 1), "a", (1, number))
+
+    configuration = configuration_of([Member("a", "h", 1)])
+    for number, change in product(range(REMOVED_MAX + 1), (Change.ADD, Change.PROMOTE, Change.REMOVE)):
+        result = after(configuration, change, number)
+        assert isinstance(result, Configuration)
+        configuration = decode_configuration(encode_configuration(result))
+
+    assert configuration.removed == tuple(f"node-{number}" for number in range(REMOVED_MAX, 0, -1))
+    for change in Change:
+        assert "node-1 has been removed" in str(after(configuration, change, 1))
+    assert isinstance(after(configuration, Change.ADD, 0), Configuration)
+
+
 def test_configuration_changes_and_encoding() -> None:
     one, two = Member("a", "h", 1), Member("b", "h", 2, False, True)
     configuration = configuration_of([two, one])
@@ -469,7 +487,7 @@ def test_configuration_changes_and_encoding() -> None:
     assert promoted.member("b") == Member("b", "h", 2, True, True, directory=77)
     assert changed(configuration, Change.ADD, one, "a", (3, 4)) == "a is already a member"
     assert changed(configuration, Change.PROMOTE, one, "a", (3, 4)) == "a is already a voter"
-    assert changed(configuration, Change.REMOVE, Member("z", "h", 3), "a", (3, 4)) == "z is not a member"
+    assert changed(configuration, Change.PROMOTE, Member("z", "h", 3), "a", (3, 4)) == "z is not a member"
     added = changed(promoted, Change.ADD, Member("c", "h", 3), "a", (3, 4))
     assert isinstance(added, Configuration)
     assert added.member("c") == Member("c", "h", 3, False, False, (3, 4))

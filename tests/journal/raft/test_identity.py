@@ -4,7 +4,7 @@ Goal: in both cases the member stops with an error that says what to do, and doe
 an outdated configuration cannot make a member stop.
 
 Method: the identity file on a simulated disk; and replicas over loopback, one of which is down while the membership
-changes.
+changes. `tests/simulation/test_removal.py` has more ways to miss a removal.
 """
 
 from __future__ import annotations
@@ -20,7 +20,6 @@ import pytest
 from journal.configuration import FOUNDER, Change, Member, Peer
 from journal.errors import CorruptData, DirectoryLost, MemberRemoved
 from journal.raft.identity import Identities
-from journal.raft.membership import Membership
 from journal.raft.transport import TurnedAway
 from journal.runtime.replica import Replica
 from tests.journal.cluster import Cluster, put, reached, run, three
@@ -28,6 +27,12 @@ from tests.journal.feeds.test_catch_up import change, member_of
 from tests.journal.simulated import Loss, SimulatedDisk
 
 SMALL_WINDOW: dict[str, Any] = {"peer_bytes_in_flight_max": 200_000}
+
+
+@pytest.fixture
+def unrecorded_removals(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let a name return, as it can under a leader of release 0.2.0, or once it has left the list of removed names."""
+    monkeypatch.setattr("journal.configuration.REMOVED_MAX", 0)
 
 
 def test_identities_are_remembered_until_they_are_forgotten() -> None:
@@ -104,15 +109,11 @@ def test_member_removed_while_down_stops_on_return() -> None:
         back = await cluster.start(number)
         error = await asyncio.wait_for(asyncio.shield(back.lifetime.failed), 5)
         assert isinstance(error, MemberRemoved)
-        assert f"node-{number} was removed from the cluster while it was offline" in str(error)
+        assert f"node-{number} was removed from the cluster, as node-" in str(error)
         del cluster.replicas[number]
         await cluster.commit(3)
         assert (leader.is_leader, leader.report().term) == (True, term)
-        # Once added again, the member resumes from its existing data.
-        assert (await change(leader, Change.ADD, member_of(cluster, number))).committed
-        back = await cluster.start(number)
-        await asyncio.wait_for(reached(back, 3), 10)
-        await cluster.agree(3)
+        assert "needs a new name" in (await change(leader, Change.ADD, member_of(cluster, number))).reason
 
     three(work)
 
@@ -123,6 +124,7 @@ def known(replica: Replica, name: str) -> Member:
     return member
 
 
+@pytest.mark.usefixtures("unrecorded_removals")
 def test_configuration_in_the_log_identifies_a_voters_directory() -> None:
     """Check that a voter with an empty disk is rejected even by members that forgot its directory.
 
@@ -177,6 +179,7 @@ async def hand_over(cluster: Cluster, number: int) -> None:
         await asyncio.sleep(0.05)
 
 
+@pytest.mark.usefixtures("unrecorded_removals")
 def test_returning_member_accepts_a_leader_that_was_replaced_meanwhile() -> None:
     """Check a member that knows the leader's old directory and can learn of the new one only from the leader."""
 
@@ -259,7 +262,7 @@ def test_non_member_peer_does_not_hold_back_log_compaction() -> None:
 
 
 def test_outdated_rejections_do_not_stop_a_member() -> None:
-    """Check that only rejections by peers that have applied more count, and one of three is not a majority."""
+    """Check that only rejections by peers that are not behind count, and that only a recorded removal is final."""
 
     async def work(cluster: Cluster) -> None:
         last = await cluster.commit(1)
@@ -268,15 +271,18 @@ def test_outdated_rejections_do_not_stop_a_member() -> None:
         one, other = (each for each in ("node-0", "node-1", "node-2") if each != replica.name)
         for name in (one, other):
             replica.members.on_turned_away(name, TurnedAway(1, "old"))
+            replica.members.on_turned_away(name, TurnedAway(1, "from before a restore", is_removed=True))
         assert replica.members.turned_away_by == []
-        replica.members.on_turned_away(one, TurnedAway(1000, "new"))
-        assert replica.members.turned_away_by == [one]
+        for name in (one, other):
+            replica.members.on_turned_away(name, TurnedAway(1000, "new"))
+        assert replica.members.turned_away_by == [one, other]
         await asyncio.sleep(0.1)
         assert not replica.lifetime.failed.done()
 
     three(work)
 
 
+@pytest.mark.usefixtures("unrecorded_removals")
 def test_founder_with_an_empty_directory_is_rejected() -> None:
     async def work(cluster: Cluster) -> None:
         follower = (await cluster.followers())[0]
@@ -291,7 +297,6 @@ def test_founder_with_an_empty_directory_is_rejected() -> None:
         del cluster.replicas[number]
         leader = await cluster.leader()
         assert leader.consensus.matched_index(f"node-{number}") is not None
-        # Follow the procedure in the error message.
         assert (await change(leader, Change.REMOVE, member_of(cluster, number))).committed
         assert (await change(leader, Change.ADD, member_of(cluster, number))).committed
         cluster.disks[number] = SimulatedDisk()
@@ -308,6 +313,7 @@ def test_founder_with_an_empty_directory_is_rejected() -> None:
     three(work)
 
 
+@pytest.mark.usefixtures("unrecorded_removals")
 def test_immediately_readded_member_has_its_match_index_reset() -> None:
     """Check that the earlier acknowledgments of a removed and re-added member are discarded.
 
@@ -395,7 +401,7 @@ def test_rejections_from_before_its_addition_do_not_stop_a_new_member(monkeypatc
 
         def refresh_and_reject() -> None:
             refresh()
-            if waiting.membership.is_member:
+            if waiting.membership.configuration.member("node-3"):
                 for number in range(3):
                     waiting.members.on_turned_away(f"node-{number}", late)
                 rejected_by.update(waiting.members.turned_away_by)
@@ -437,6 +443,7 @@ def test_new_member_replays_a_configuration_from_before_its_addition() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.usefixtures("unrecorded_removals")
 def test_member_that_was_added_again_replays_its_removal() -> None:
     async def work(cluster: Cluster) -> None:
         await cluster.agree((await cluster.commit(1)).position)
@@ -447,48 +454,5 @@ def test_member_that_was_added_again_replays_its_removal() -> None:
         await write_backlog(leader)
         assert (await change(leader, Change.ADD, member_of(cluster, number))).committed
         await reached(await cluster.start(number), (await cluster.commit(2)).position)
-
-    three(work, **SMALL_WINDOW)
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("is_disconnected", [False, True])
-def test_member_that_has_its_removal_in_its_log_stops(is_disconnected: bool, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Remove a member that is down. It returns to a backlog, which it receives in part or in full, and restarts."""
-
-    async def work(cluster: Cluster) -> None:
-        await cluster.agree((await cluster.commit(1)).position)
-        number = cluster.number_of((await cluster.followers())[0])
-        await cluster.crash(number, Loss.NOTHING)
-        leader, others = await cluster.leader(), list(cluster.replicas.values())
-        for each in others:
-            monkeypatch.setattr(each.membership, "disconnect_removed", lambda index: None)
-        assert (await change(leader, Change.REMOVE, member_of(cluster, number))).committed
-        await write_backlog(leader)
-        await cluster.agree(leader.frontier.position)
-        cluster.partition(number)
-        back = await cluster.start(number)
-        del cluster.replicas[number]
-        refresh = back.membership.refresh
-
-        def disconnect() -> None:
-            for each in others:
-                Membership.disconnect_removed(each.membership, each.membership.index)
-
-        def refresh_and_interrupt() -> None:
-            refresh()
-            if not back.membership.is_member and is_disconnected:
-                back.transport.is_paused = True
-                back.lifetime.later(0.1, disconnect)
-
-        monkeypatch.setattr(back.membership, "refresh", refresh_and_interrupt)
-        cluster.heal()
-        error = await asyncio.wait_for(asyncio.shield(back.lifetime.failed), 60)
-        assert isinstance(error, MemberRemoved)
-        assert ("while it was offline" in str(error)) == is_disconnected
-        await back.close("crash")
-        again = await cluster.start(number)
-        del cluster.replicas[number]
-        assert isinstance(await asyncio.wait_for(asyncio.shield(again.lifetime.failed), 60), MemberRemoved)
 
     three(work, **SMALL_WINDOW)

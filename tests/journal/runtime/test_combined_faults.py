@@ -188,7 +188,7 @@ def test_a_rolling_replacement_under_load() -> None:
                     future: asyncio.Future[Verdict] = asyncio.get_running_loop().create_future()
                     leader.members.change(what, member_of(cluster, number), future.set_result)
                     verdict = await future
-                    if verdict.committed or "already" in verdict.reason or "not a member" in verdict.reason:
+                    if verdict.committed or "already" in verdict.reason or "has been removed" in verdict.reason:
                         return
                     await asyncio.sleep(0.05)
 
