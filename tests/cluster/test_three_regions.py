@@ -717,6 +717,10 @@ def test_storage_view_ahead_of_the_journal(cluster: LocalCluster) -> None:
     for number in range(9000, 9010):
         insert_until_committed(cluster, other, number)
     stop(cluster, other)
+
+    # A crash never sets the mark of transaction ids back. With the old one, the node would repeat its last ids.
+    for mark in journal.glob("transaction-ids*"):
+        shutil.copy(mark, older)
     shutil.rmtree(journal)
     older.rename(journal)
     began = cluster.log(other).stat().st_size
@@ -727,6 +731,7 @@ def test_storage_view_ahead_of_the_journal(cluster: LocalCluster) -> None:
     assert "replayed" in log
     assert [row for row in rows(cluster, other) if row >= 9000] == list(range(9000, 9010))
     insert_until_committed(cluster, other, 9010)
+    assert 9010 in rows(cluster, other)
     assert rows(cluster, other) == rows(cluster, leader)
 
 
