@@ -9,6 +9,7 @@ No operation or check may be written for one of them, because they stand for the
 from __future__ import annotations
 import __future__
 
+import importlib
 import inspect
 import pkgutil
 import textwrap
@@ -41,12 +42,22 @@ class Edit(NamedTuple):
         function.__code__ = code
 
 
+class OfJournal(NamedTuple):
+    """Installs the mutant of the journal's simulation that has this name."""
+
+    name: str
+
+    def apply(self, undoing: ExitStack) -> None:
+        """Replace the method that it names."""
+        undoing.enter_context(importlib.import_module("tests.simulation.mutants").MUTANTS[self.name].active())
+
+
 class Mutant(NamedTuple):
     """A fault, and the commit that has fixed it."""
 
     commit: str
     what: str
-    edits: list[Edit]
+    edits: list[Edit | OfJournal]
 
 
 MUTANTS = {
@@ -128,6 +139,21 @@ MUTANTS = {
         ],
     ),
     # ---- faults of release 0.2.0 ----
+    "stop_on_stale_rejections": Mutant(
+        "4ede32ed2",
+        "A new member stops on rejections from before its addition.",
+        [OfJournal("stop_on_stale_rejections")],
+    ),
+    "stop_in_backlog": Mutant(
+        "b96751ce9",
+        "A new member stops on a configuration from before its addition.",
+        [OfJournal("stop_in_backlog")],
+    ),
+    "removed_keeps_running": Mutant(
+        "b96751ce9",
+        "A member that has its removal in its log, but has not applied it, never stops by itself.",
+        [OfJournal("removed_keeps_running")],
+    ),
     "branch_refused_elsewhere": Mutant(
         "0ea658a28",
         "A host refuses the clients of a branch that another host has reported as ACTIVE.",

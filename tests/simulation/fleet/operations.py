@@ -15,6 +15,7 @@ import psycopg
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from deploy.control.fleet.commands import ROTATE, ROTATION_STAGE
+from deploy.control.fleet.proxy import CONNECT_SECONDS_MAX
 from deploy.server import certificates
 from journal.errors import BorealError
 from tests.simulation.fleet import faults
@@ -191,12 +192,17 @@ def _by_host(fleet: Fleet, url: str, region: str) -> list[tuple[str, Host]]:
 def _verify_eventually(ledger: Ledger, url: str, host: Host, wanted: list[int]) -> None:
     deadline = kernel.now + OPERATION_SECONDS_MAX
     while host in ledger.fleet.hosts:
+        began_at = kernel.now
         try:
             verify(ledger, url, wanted, ledger.fleet.offices[host.region])
             return
         except (psycopg.OperationalError, NoAnswer) as error:
             assert kernel.now < deadline, f"a branch takes no client through {host}: {error}"
-            if "status is CREATING" in str(error) and not any(each.victims for each in faults.recent(10.0)):
+
+            # A host may go by its own copy of the status only after it has tried to get or to store a newer one.
+            own_kinds = {each.kind for each in faults.recent(10.0) if host.computer in each.victims}
+            has_tried = kernel.now >= began_at + CONNECT_SECONDS_MAX or "full disk" in own_kinds
+            if "status is CREATING" in str(error) and not has_tried:
                 trace.problem(f"{host} refuses a branch that another host has reported ACTIVE: {error}")
             time.sleep(1.0)
 
