@@ -165,7 +165,7 @@ def branch(fleet: Fleet, ledger: Ledger, source: str, wanted: list[int]) -> None
         if was_ranged and _layout(fleet, name) == "full":
             trace.problem(f"the members of {name} have all tables, although those of {source} had no room for them")
         together(partial(_verify_eventually, ledger, url, host, wanted) for url, host in urls)
-        if source == ledger.name and kernel.chance.random() < 0.3:
+        if source == ledger.name and kernel.chance.random() < 0.5:
             branch(fleet, ledger, name, wanted)
     elif not any(each.victims for each in faults.recent(kernel.now - began_at)):
         trace.problem(f"{name} has failed without a fault: {described['statusReason']}")

@@ -76,6 +76,7 @@ class Plan:
         wan_scale: The factor for the usual delay between regions.
         striker_count: How many faults can overlap.
         copy_seconds_max: See `faults.copy_slowly`.
+        bucket_seconds: The time of each request to the bucket, which stands for objects of a real size.
     """
 
     regions: tuple[str, ...]
@@ -91,6 +92,7 @@ class Plan:
     hiccup_seconds: float
     copy_seconds_max: float
     sale_share: float
+    bucket_seconds: float
 
     @classmethod
     def draw(cls) -> Plan:
@@ -123,6 +125,7 @@ class Plan:
             hiccup_seconds=chance.choice((0.01, 0.05, 0.2)),
             copy_seconds_max=chance.choice((0, 15)),
             sale_share=chance.choice((0.0, 0.2)),
+            bucket_seconds=chance.choice((0.01, 0.5, 0.5)),
         )
 
 
@@ -219,6 +222,7 @@ def run_seed(**overrides: Any) -> None:
     trace(str(plan := replace(Plan.draw(), **overrides)))
     wan_seconds = [plan.wan_scale * each for each in WAN_SECONDS]
     fleet = Fleet(*plan.regions, wan_seconds=wan_seconds, has_dns=plan.has_dns, **plan.settings)
+    fleet.bucket.fsync_seconds = plan.bucket_seconds
     identifier, clients = open_shop(fleet, pause_seconds=0.5, sale_share=plan.sale_share)
     fleet.settle()
     programs.before_joining.append(partial(faults.copy_slowly, plan.copy_seconds_max))
