@@ -192,6 +192,10 @@ class Run:
             elif kind == "lose" and not fleet.problems() and (host := self._take_host(stack)) is not None:
                 operations.lose_host(fleet, host)  # One that is lost during a repair could take the quorum with it.
 
+        # Without DNS a URL lists addresses, so applications need the new one before all of those are gone.
+        for client in self.clients if kind in ("replace", "lose") else ():
+            client.url = fleet.url(self.ledger.name, client.region)
+
     def use(self, kind: str) -> None:
         """Carry out one of the `ACTIVITIES`."""
         fleet, ledger = self.fleet, self.ledger
