@@ -35,7 +35,7 @@ from deploy.control.fleet.repair import Repair
 from deploy.control.fleet.rotation import KeyRotation
 from deploy.control.fleet.routes import Routes
 from deploy.control.fleet.set_aside import SetAside
-from deploy.control.fleet.state import MEMBERS, Changes, State
+from deploy.control.fleet.state import MEMBERS, Changes, Host, State
 from deploy.control.fleet.state_backup import StateBackup
 from deploy.control.fleet.status import DIFFERENCES, FULL_DISK, IS_READY, WARNINGS, StatusJudge
 from deploy.control.fleet.takeover import Takeover
@@ -105,14 +105,8 @@ class FleetHost:
         self._maintenance = maintenance
 
         # The host must know who it is, and how to reach its fleet, before it may announce anything.
-        key = settings.read_fleet_key()
-        state = self._state = State(settings.directory, key)
-        if not known_addresses(settings, state):
-            refusal = ConfigError("this host has no copy of its fleet's state, and fleet_seeds is empty")
-            refusal.next_step = "Set fleet_seeds to the ADDRESS:PORT of a host of the fleet."
-            raise refusal
-        own = self._own = own_host(settings, may_move=state.is_alone)
-        check_host_key(settings.directory, own.name, state)
+        state = self._state = State(settings.directory, settings.read_fleet_key())
+        own = self._own = _identify(settings, state)
 
         # The parts of the context.
         trust, tasks = Trust(settings.directory, state), Tasks()
@@ -392,6 +386,17 @@ class FleetHost:
         # From now on the status no longer takes a node that is behind for a sign that this host is starting.
         self._links.announce(has_been_ready=True)
         return True
+
+
+def _identify(settings: ServiceSettings, state: State) -> Host:
+    """Return this host's record. Raise ConfigError if it cannot find its fleet, or lacks its key."""
+    if not known_addresses(settings, state):
+        refusal = ConfigError("this host has no copy of its fleet's state, and fleet_seeds is empty")
+        refusal.next_step = "Set fleet_seeds to the ADDRESS:PORT of a host of the fleet."
+        raise refusal
+    own = own_host(settings, may_move=state.is_alone)
+    check_host_key(settings.directory, own.name, state)
+    return own
 
 
 def _surroundings(faults: Faults | None) -> tuple[Network, WallClock]:

@@ -151,11 +151,10 @@ async def serve_host(
         reload: The caller sets it to have the host read its certificates again.
         notify: Receives the host's state in the notation of sd_notify(3).
     """
-    loop = asyncio.get_running_loop()
     async with contextlib.AsyncExitStack() as closing:
 
         def spawn(work: Coroutine[Any, Any, object]) -> asyncio.Task[object]:
-            task = loop.create_task(work)
+            task = asyncio.create_task(work)
             closing.callback(task.cancel)
             return task
 
