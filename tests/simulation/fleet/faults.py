@@ -263,7 +263,7 @@ def filling_disk(host: Host, room_bytes: int = 4 << 30) -> Iterator[None]:
 
 @contextlib.contextmanager
 def overloaded(host: Host, port: int, connections_per_second: float = 150.0) -> Iterator[None]:
-    """Make each iteration of a host's service take long, while a stranger keeps connecting to one of its ports."""
+    """Make each iteration of a host's service take long, while a scanner keeps connecting to one of its ports."""
 
     def knock(ended: threading.Event) -> None:
         while not ended.wait(kernel.chance.expovariate(connections_per_second)):

@@ -126,7 +126,7 @@ def together(works: Iterable[Callable[[], object]]) -> None:
 
 
 def call_in_parallel(fleet: Fleet, name: str, call_count: int) -> None:
-    """Tag a cluster in many calls at once, as a tool for infrastructure does, and check the tags that were accepted."""
+    """Tag a cluster in many concurrent calls, as a tool for infrastructure does, and check the accepted tags."""
     trace.count("operation: parallel calls")
     if not fleet.serving:
         return

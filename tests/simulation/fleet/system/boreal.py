@@ -57,7 +57,9 @@ def _reaches(address: str) -> bool:
     """Take the time of one request to a service, and return whether it has answered."""
     own: Computer = kernel.current.process.computer
     link = network.link(own, network.computers[address])
-    kernel.sleep(SERVICE_SECONDS_MAX if link.is_down else 0.004 + link.target.fsync_seconds + link.arrival() - kernel.now)
+    kernel.sleep(
+        SERVICE_SECONDS_MAX if link.is_down else 0.004 + link.target.fsync_seconds + link.arrival() - kernel.now
+    )
     return not link.is_down
 
 
