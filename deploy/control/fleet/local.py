@@ -19,6 +19,7 @@ import time
 from collections.abc import Callable, Collection, Sequence
 from multiprocessing.process import BaseProcess
 from pathlib import Path
+from typing import NamedTuple
 
 import msgspec
 from msgspec.structs import replace
@@ -46,6 +47,7 @@ from deploy.server.sandbox.faults import (
     write_delays,
     write_faults,
 )
+from deploy.server.sandbox.link_faults import LinkFault
 from journal.durable_files import replace_file
 from journal.errors import BorealError
 from journal.system.linux import exit_with_parent
@@ -58,6 +60,13 @@ WAIT_SECONDS_MAX = 120.0
 _LAYOUT = Path(LAUNCHER_NAME, "hosts.json")
 _REVIVE_NAME = "revive"
 """A file with this name in a host's directory asks the launcher to start that host."""
+
+
+class Ends(NamedTuple):
+    """The hosts at the two ends of some links, by index. A fault affects the direction from `sources` to `targets`."""
+
+    sources: Collection[int]
+    targets: Collection[int]
 
 
 class FleetFaults:
@@ -95,6 +104,24 @@ class FleetFaults:
         if inbound:
             self.cut(others, hosts)
 
+    def flap(self, sources: Collection[int], targets: Collection[int], fault: LinkFault) -> None:
+        """Do what `cut` does, but only while a flapping fault is down."""
+        self._add(sources, replace(fault, outward=tuple(map(str, targets))))
+
+    def degrade(self, sources: Collection[int], targets: Collection[int], fault: LinkFault) -> None:
+        """Apply a fault to the data from `sources` to `targets`, whichever of them has opened the connection."""
+        self._add(sources, replace(fault, outward=tuple(map(str, targets))))
+        self._add(targets, replace(fault, inward=tuple(map(str, sources))))
+
+    def _add(self, hosts: Collection[int], fault: LinkFault) -> None:
+        for file in (self._files[each] for each in hosts):
+            change_faults(file, link_faults=(*read_faults(file).link_faults, fault))
+
+    def set_frozen(self, host: int, *, is_frozen: bool) -> None:
+        """Stop or resume a host's service and nodes."""
+        if read_faults(self._files[host]).is_frozen != is_frozen:
+            change_faults(self._files[host], is_frozen=is_frozen)
+
     def skew(self, host: int, skew_us: int) -> None:
         """Step the wall clock of a host's nodes to this far ahead of the machine's. The service keeps the true time."""
         change_faults(self._files[host], skew_us=skew_us)
@@ -104,9 +131,9 @@ class FleetFaults:
         change_faults(self._files[host], disk_delay_ms=delay_ms)
 
     def heal(self) -> None:
-        """Clear all partitions, disk latency and clock skew. Network delays remain."""
+        """Clear all faults. The delays of `set_wan` remain."""
         for file in self._files:
-            change_faults(file, cut=(), skew_us=0, disk_delay_ms=0.0)
+            change_faults(file, cut=(), link_faults=(), is_frozen=False, skew_us=0, disk_delay_ms=0.0)
 
 
 class LocalFleet:
@@ -142,8 +169,9 @@ class LocalFleet:
 
     def start(self, name: str) -> None:
         """Ask the launcher to start those of the hosts that are not running."""
-        for host in self._named([name]).values():
+        for number, host in self._named([name]).items():
             if holder(host.directory) is None:
+                self._faults.set_frozen(number, is_frozen=False)
                 (host.directory / _REVIVE_NAME).touch()
 
     def wait_until_ready(self, names: Sequence[str]) -> None:
@@ -154,13 +182,36 @@ class LocalFleet:
                 raise ClusterError(f"{', '.join(names)} did not start; the output of `boreal serve` has the reason")
             time.sleep(POLL_SECONDS)
 
-    def partition(self, names: Sequence[str], *, one_way: bool = False) -> None:
-        """Cut the connections from these hosts to all others and, unless `one_way` is set, those to them."""
-        self._faults.partition(self._named(names), inbound=not one_way)
+    def links(self, names: Sequence[str], others: Sequence[str], *, outward: bool, inward: bool) -> list[Ends]:
+        """Return the chosen directions of the links between these hosts and `others`, or without those all the rest."""
+        near = set(self._named(names))
+        far = set(self._named(others) if others else range(len(self._hosts))) - near
+        if not far:
+            raise ClusterError(f"no host is left at the other end of the links of {', '.join(names)}; name fewer")
+        return [Ends(near, far)] * outward + [Ends(far, near)] * inward
 
-    def drop_inbound(self, names: Sequence[str]) -> None:
-        """Cut the connections from all other hosts to these."""
-        self._faults.partition(self._named(names), outbound=False)
+    def partition(self, links: Sequence[Ends], flap_seconds: float) -> None:
+        """Cut links. Unless `flap_seconds` is 0, keep restoring and cutting them for that long."""
+        flapping = LinkFault(began_at=time.time(), flap_seconds=flap_seconds)
+        for each in links:
+            if flap_seconds:
+                self._faults.flap(*each, flapping)
+            else:
+                self._faults.cut(*each)
+
+    def degrade(
+        self, links: Sequence[Ends], round_trips_ms: Sequence[float], loss: float, bytes_per_second: int
+    ) -> None:
+        """Add a `LinkFault` to the directions of `links`, which share the delay of each step."""
+        delays_ms = tuple(each / len(links) for each in round_trips_ms)
+        fault = LinkFault(began_at=time.time(), delays_ms=delays_ms, loss=loss, bytes_per_second=bytes_per_second)
+        for each in links:
+            self._faults.degrade(*each, fault)
+
+    def freeze(self, name: str) -> None:
+        """Stop the hosts' services and nodes, and leave their sockets open."""
+        for number in self._named([name]):
+            self._faults.set_frozen(number, is_frozen=True)
 
     def skew(self, name: str, skew_us: int) -> None:
         """Step the wall clocks of the hosts' nodes."""
@@ -173,7 +224,7 @@ class LocalFleet:
             self._faults.slow_disk(number, delay_ms)
 
     def heal(self) -> None:
-        """Clear all partitions, disk latency and clock skew."""
+        """Clear all faults, except that killed hosts stay down."""
         self._faults.heal()
 
     def _named(self, names: Sequence[str]) -> dict[int, ServiceSettings]:
@@ -306,6 +357,8 @@ def _launch(
     finally:
         for child in children:
             child.terminate()
+        for number in range(len(hosts)):
+            FleetFaults(hosts).set_frozen(number, is_frozen=False)  # A frozen host handles no signal.
         for child in children:
             child.join(WAIT_SECONDS_MAX if is_ready else 0)  # a node that is starting would wait for its peers
             child.kill()

@@ -22,8 +22,13 @@ def is_serving(host: Path) -> bool:
 
 
 def serving_hosts(directory: Path) -> list[Path]:
-    """Return the directories of the hosts that take clients. Those on the smaller side of a partition come last."""
-    return sorted(filter(is_serving, all_hosts(directory)), key=lambda host: len(read_faults(host / FAULTS_NAME).cut))
+    """Return the directories of the hosts that take clients. Those with the most injected faults come last."""
+
+    def trouble(host: Path) -> tuple[bool, int]:
+        faults = read_faults(host / FAULTS_NAME)
+        return faults.is_frozen, len(faults.troubled_peers)
+
+    return sorted(filter(is_serving, all_hosts(directory)), key=trouble)
 
 
 def surviving_host(directory: Path) -> Path:

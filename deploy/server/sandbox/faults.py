@@ -15,6 +15,10 @@ would retransmit it). After three seconds the connection is closed, as the kerne
 (`journal.environment`). New connections time out. A cut is also one-way: the peer's own file decides whether it can
 send to this node. A channel stalls in both directions, as a TCP connection does that gets no acknowledgments.
 
+**Loss, low bandwidth, added delay and flapping** are in `deploy.server.sandbox.link_faults`.
+
+**A frozen process** blocks its event loop. Its sockets stay open, and the kernel still accepts connections and data.
+
 The file is polled every 50 ms. Writers must replace it atomically, never edit it in place. If it cannot be read, the
 error is logged and the previous faults stay active.
 """
@@ -36,6 +40,7 @@ from typing import Annotated, Any, NamedTuple
 import msgspec
 from msgspec import Meta
 
+from deploy.server.sandbox.link_faults import PACKET_BYTES, Impairments, LinkFault, combine
 from deploy.server.sandbox.timer import ExactTimer
 from journal.configuration import Peer
 from journal.environment import CONNECT_SECONDS_MAX, ConnectionHandler, Listening, Network
@@ -48,6 +53,8 @@ POLL_SECONDS = 0.05
 CUT_SECONDS_MAX = 3.0
 """A connection that stays cut for longer than this is closed."""
 _CHUNK_BYTES = 256 << 10
+WINDOW_BYTES = 1 << 20
+"""A connection on an impaired link stops taking data when this much is waiting, as TCP's buffers make it."""
 _ROUND_TRIPS_TO_CONNECT = 2
 _TOPOLOGY = ("delays_ms", "return_delays_ms", "jitter_ms", "added_ports")
 
@@ -82,6 +89,8 @@ class FaultSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
         return_delays_ms: One-way delay from each peer, where it differs.
         jitter_ms: The most that is added at random to each delay to or from a peer.
         cut: Peers that this node cannot send to.
+        link_faults: The other faults of its links.
+        is_frozen: Whether the node does nothing but wait for this file to change.
         skew_us: How far this node's wall clock is ahead.
         disk_delay_ms: Latency added to every fsync.
         disk_full: Whether creating or growing a journal file fails.
@@ -92,6 +101,8 @@ class FaultSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
     return_delays_ms: dict[str, float] = {}
     jitter_ms: dict[str, float] = {}
     cut: tuple[str, ...] = ()
+    link_faults: tuple[LinkFault, ...] = ()
+    is_frozen: bool = False
     skew_us: int = 0
     disk_delay_ms: Annotated[float, Meta(ge=0, le=60_000)] = 0.0
     disk_full: bool = False
@@ -101,6 +112,11 @@ class FaultSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omi
         """Return the delays of the link to a peer."""
         out_ms = self.delays_ms.get(name, 0.0)
         return Delay(1000 * out_ms, 1000 * self.return_delays_ms.get(name, out_ms), 1000 * self.jitter_ms.get(name, 0))
+
+    @property
+    def troubled_peers(self) -> set[str]:
+        """Return the peers whose links have any fault."""
+        return set(self.cut).union(*(each.outward + each.inward for each in self.link_faults))
 
 
 def read_faults(file: Path) -> FaultSettings:
@@ -154,6 +170,8 @@ class Faults:
         self._seen: tuple[int, int] | None = None
         self.links: set[_Link] = set()
         self.settings = FaultSettings()
+        self.impairments: Impairments = {}
+        self._cut: set[str] = set()
         self.refresh()
 
     def peer_at(self, host: str, port: int) -> str:
@@ -164,25 +182,39 @@ class Faults:
 
     def delay_seconds(self, name: str, *, is_return: bool = False) -> float:
         """Return the delay of one message to a peer, or from it, including jitter."""
+        impairment = self.impairments.get((name, is_return))
+        added_seconds = impairment.delay_seconds if impairment else 0.0
         if name not in self.settings.delays_ms:
-            return 0.0
+            return added_seconds
         out_us, back_us, jitter_us = self.settings.delay_to(name)
-        return ((back_us if is_return else out_us) + jitter_us * random.random()) / 1e6
+        return added_seconds + ((back_us if is_return else out_us) + jitter_us * random.random()) / 1e6
 
     def is_cut(self, name: str) -> bool:
         """Check whether a simulated network partition prevents this node from sending to the peer."""
-        return name in self.settings.cut
+        return name in self._cut
 
     async def run(self) -> None:
         """Poll the faults file and update the links until canceled."""
         while True:
             await asyncio.sleep(POLL_SECONDS)
             self.refresh()
+
+            # Unlike SIGSTOP, this needs no list of the host's processes, and it also holds for one that starts later.
+            while self.settings.is_frozen:
+                time.sleep(POLL_SECONDS)  # noqa: ASYNC251
+                self.refresh()
+
             for link in list(self.links):
                 link.check()
 
     def refresh(self) -> None:
-        """Read the file if it has changed."""
+        """Read the file if it has changed, and work out the present state of the links."""
+        self._read()
+        now, link_faults = time.time(), self.settings.link_faults
+        self.impairments = combine(link_faults, now, self.impairments)
+        self._cut = set(self.settings.cut).union(*(each.outward for each in link_faults if each.is_down(now)))
+
+    def _read(self) -> None:
         try:
             found = self._file.stat()
             seen: tuple[int, int] | None = (found.st_mtime_ns, found.st_ino)
@@ -242,30 +274,50 @@ class FaultyNetwork:
             raise TimeoutError(f"{name} does not answer (cut)")
         reader, writer = await self._network.connect(host, port, tls)
         link = _Link(faults, name, reader, writer)
-        return link.reader, asyncio.StreamWriter(link, writer.transport.get_protocol(), reader, link.loop)
+        return link.reader, _Writer(link, writer.transport.get_protocol(), reader, link.loop)
+
+
+class _Writer(asyncio.StreamWriter):
+    """The writer of a `_Link`."""
+
+    async def drain(self) -> None:
+        """Wait until the link and the underlying transport take more data."""
+        assert isinstance(self.transport, _Link)
+        await self.transport.outbound.has_room.wait()
+        await super().drain()
 
 
 class _DelayLine:
-    """One direction of a link: passes chunks to `deliver` after the delay, and holds them while the link is cut."""
+    """One direction of a link: passes chunks to `deliver` after the delay, and holds them while the link is cut.
+
+    On an impaired link, a chunk then passes packet by packet. A packet's fate is decided only when it is the first, so
+    that the waiting data flows freely as soon as the fault ends.
+    """
 
     def __init__(self, faults: Faults, name: str, deliver: Callable[[bytes], None], *, is_return: bool) -> None:
         self.byte_count = 0
+        self.has_room = asyncio.Event()
+        self.has_room.set()
         self._is_return = is_return
         self._faults = faults
         self._name = name
         self._deliver = deliver
-        self._chunks: deque[tuple[float, bytes]] = deque()
+        self._chunks: deque[tuple[float, memoryview]] = deque()
+        self._is_first_transmitted = False
         self._timer = ExactTimer(asyncio.get_running_loop(), self._on_timer)
         self._is_set = False
 
     def put(self, data: bytes) -> None:
         """Deliver `data` after the chunks that are waiting, and not before the configured delay."""
         delay = self._faults.delay_seconds(self._name, is_return=self._is_return)
-        if not delay and not self._chunks and not self._faults.is_cut(self._name):
+        is_impaired = (self._name, self._is_return) in self._faults.impairments
+        if not (delay or is_impaired or self._chunks or self._faults.is_cut(self._name)):
             self._deliver(data)
             return
-        self._chunks.append((time.monotonic() + delay, data))
+        self._chunks.append((time.monotonic() + delay, memoryview(data)))
         self.byte_count += len(data)
+        if is_impaired and self.byte_count > WINDOW_BYTES:
+            self.has_room.clear()
         self.resume()
 
     def resume(self) -> None:
@@ -279,16 +331,30 @@ class _DelayLine:
         self._timer.close()
         self._chunks.clear()
         self.byte_count = 0
+        self.has_room.set()
 
     def _on_timer(self) -> None:
         self._is_set = False
         if self._faults.is_cut(self._name):
             return
-        now = time.monotonic()
+        now, impairment = time.monotonic(), self._faults.impairments.get((self._name, self._is_return))
         while self._chunks and self._chunks[0][0] <= now:
-            _, data = self._chunks.popleft()
-            self.byte_count -= len(data)
-            self._deliver(data)
+            due_at, data = self._chunks.popleft()
+            if impairment is None or self._is_first_transmitted:
+                self._is_first_transmitted = False
+                self.byte_count -= len(data)
+                self._deliver(bytes(data))
+                continue
+
+            # The first packet waits again, for bandwidth and retransmissions, and the rest waits behind it.
+            packet, rest = data[:PACKET_BYTES], data[PACKET_BYTES:]
+            if rest:
+                self._chunks.appendleft((due_at, rest))
+            self._chunks.appendleft((impairment.transmit(len(packet), now), packet))
+            self._is_first_transmitted = True
+
+        if self.byte_count <= WINDOW_BYTES:
+            self.has_room.set()
         self.resume()
 
 
@@ -304,7 +370,7 @@ class _Link(asyncio.Transport):
         self._inner_reader = reader
         self._inner_writer = writer  # keep a reference: a garbage-collected writer closes its transport
         self._inner = writer.transport
-        self._outbound = _DelayLine(faults, name, self._send, is_return=False)
+        self.outbound = _DelayLine(faults, name, self._send, is_return=False)
         self._inbound = _DelayLine(faults, name, self._receive, is_return=True)
         self._may_read = asyncio.Event()
         self._may_read.set()
@@ -319,11 +385,11 @@ class _Link(asyncio.Transport):
     def write(self, data: bytes | bytearray | memoryview) -> None:
         """Send `data` after the configured delay."""
         if data and not self._closing:
-            self._outbound.put(bytes(data))
+            self.outbound.put(bytes(data))
 
     def get_write_buffer_size(self) -> int:
         """Return the number of bytes not yet sent, including delayed ones."""
-        return self._outbound.byte_count + self._inner.get_write_buffer_size()
+        return self.outbound.byte_count + self._inner.get_write_buffer_size()
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
         """Return information about the underlying transport."""
@@ -349,14 +415,14 @@ class _Link(asyncio.Transport):
         """Close the link and drop the data in flight."""
         self._stop_reading()
         self._faults.links.discard(self)
-        self._outbound.close()
+        self.outbound.close()
         self._inner.close()
 
     def close(self) -> None:
         """Close the link. The peer notices that after the data in flight."""
         if not self._closing:
             self._stop_reading()
-            self._outbound.put(b"")
+            self.outbound.put(b"")
 
     def _stop_reading(self) -> None:
         self._closing = True
@@ -370,7 +436,7 @@ class _Link(asyncio.Transport):
         """Apply the current faults: resume sending after a cut ends, or close a link that was cut for too long."""
         if not self._faults.is_cut(self._name):
             self._cut_since = 0.0
-            self._outbound.resume()
+            self.outbound.resume()
             self._inbound.resume()
         elif not self._cut_since:
             self._cut_since = self.loop.time()
@@ -382,6 +448,7 @@ class _Link(asyncio.Transport):
         with contextlib.suppress(OSError):  # a reset arrives as the end of the data, which it must not overtake
             while data := await self._inner_reader.read(_CHUNK_BYTES):
                 self._inbound.put(data)
+                await self._inbound.has_room.wait()
                 await self._may_read.wait()
         self._inbound.put(b"")
 

@@ -13,10 +13,14 @@ from deploy.tools.cli.discovery import FLEET_DIRECTORY
 from deploy.tools.cli.options import directory_option
 
 if TYPE_CHECKING:
-    from deploy.control.fleet.local import LocalFleet
+    from deploy.control.fleet.local import Ends, LocalFleet
 
 _data = directory_option("--data", default=f"./{FLEET_DIRECTORY}", help="Directory of the fleet.")
 _names = click.argument("names", nargs=-1, required=True, metavar="NAME...")
+_from = click.option(
+    "--from", "others", multiple=True, metavar="NAME", help="Affect only the links to this region or zone. Repeatable."
+)
+DURATION_MS_MAX = 60_000
 
 
 def _open(data: Path) -> LocalFleet:
@@ -31,11 +35,31 @@ def _each(names: tuple[str, ...], act: Callable[[str], None], done: str) -> None
         click.echo(f"{name} {done}")
 
 
+def _parse_ms(text: str, option: str) -> float:
+    from deploy.server.sandbox.durations import parse_duration_us
+
+    duration_ms = parse_duration_us(text) / 1000
+    if not 0 <= duration_ms <= DURATION_MS_MAX:
+        raise click.BadParameter(f"must be between 0 and {DURATION_MS_MAX // 1000}s", param_hint=option)
+    return duration_ms
+
+
+def _links(fleet: LocalFleet, names: tuple[str, ...], others: tuple[str, ...], one_way: bool, deaf: bool) -> list[Ends]:
+    if one_way and deaf:
+        raise click.UsageError("--one-way and --deaf cannot be combined; omit both to affect both directions")
+    return fleet.links(names, others, outward=not deaf, inward=not one_way)
+
+
+def _describe(names: tuple[str, ...], others: tuple[str, ...]) -> str:
+    return " from ".join(", ".join(each) for each in (names, others) if each)
+
+
 @click.group()
 def sandbox() -> None:
     """Inject faults into a fleet on this machine.
 
-    Start the fleet with `boreal serve --regions`. Each NAME is one of its regions or zones.
+    Start the fleet with `boreal serve --regions`. Each NAME is one of its regions or zones. Faults can overlap, and
+    last until `heal`, or for a killed host until `revive`.
     """
 
 
@@ -59,7 +83,7 @@ def revive(names: tuple[str, ...], data: Path) -> None:
     fleet = _open(data)
     names = names or fleet.stopped()
     if not names:
-        click.echo("all hosts are already running; `boreal sandbox heal` ends a partition")
+        click.echo("all hosts are already running; `boreal sandbox heal` ends the other faults")
         return
     _each(names, fleet.start, "is starting")
     fleet.wait_until_ready(names)
@@ -68,19 +92,62 @@ def revive(names: tuple[str, ...], data: Path) -> None:
 
 @sandbox.command()
 @_names
-@click.option("--one-way", is_flag=True, help="Drop only the messages that these hosts send.")
-@click.option("--deaf", is_flag=True, help="Drop only the messages sent to these hosts.")
 @_data
-def partition(names: tuple[str, ...], one_way: bool, deaf: bool, data: Path) -> None:
-    """Partition the named regions or zones from all others."""
-    if one_way and deaf:
-        raise click.UsageError("--one-way and --deaf cannot be combined; omit both to drop messages in both directions")
+def freeze(names: tuple[str, ...], data: Path) -> None:
+    """Make regions or zones silent, with their sockets open.
+
+    Their services and nodes stop running. Other hosts and clients get neither an answer nor an error.
+    """
     fleet = _open(data)
-    if deaf:
-        fleet.drop_inbound(names)
-    else:
-        fleet.partition(names, one_way=one_way)
-    click.echo(f"cut off: {', '.join(names)}")
+    _each(fleet.resolve(names), fleet.freeze, "is frozen")
+
+
+@sandbox.command()
+@_names
+@_from
+@click.option("--one-way", is_flag=True, help="Cut only the connections that these hosts open.")
+@click.option("--deaf", is_flag=True, help="Cut only the connections that are opened to these hosts.")
+@click.option("--flap", default="0", metavar="DURATION", help="Cut and restore the links in turn, each for this long.")
+@_data
+def partition(
+    names: tuple[str, ...], others: tuple[str, ...], one_way: bool, deaf: bool, flap: str, data: Path
+) -> None:
+    """Cut the links between regions or zones and all others."""
+    flap_seconds, fleet = _parse_ms(flap, "--flap") / 1000, _open(data)
+    fleet.partition(_links(fleet, names, others, one_way, deaf), flap_seconds)
+    click.echo(f"{'flapping' if flap_seconds else 'cut off'}: {_describe(names, others)}")
+
+
+@sandbox.command()
+@_names
+@_from
+@click.option("--one-way", is_flag=True, help="Affect only the data that these hosts send.")
+@click.option("--deaf", is_flag=True, help="Affect only the data that is sent to these hosts.")
+@click.option(
+    "--delay", metavar="DURATION,...", help="Time to add to each round trip. A list makes it grow in steps of 5 s."
+)
+@click.option("--loss", type=click.IntRange(1, 99), metavar="PERCENT", help="Share of the packets to drop.")
+@click.option("--bandwidth", type=click.IntRange(1), metavar="KB", help="Kilobytes per second for each process.")
+@_data
+def degrade(
+    names: tuple[str, ...],
+    others: tuple[str, ...],
+    one_way: bool,
+    deaf: bool,
+    delay: str | None,
+    loss: int | None,
+    bandwidth: int | None,
+    data: Path,
+) -> None:
+    """Add delay, loss or low bandwidth to the links of regions or zones."""
+    if not (delay or loss or bandwidth):
+        raise click.UsageError("name a fault with --delay, --loss or --bandwidth")
+    round_trips_ms = [_parse_ms(each, "--delay") for each in delay.split(",")] if delay else []
+
+    fleet = _open(data)
+    links = _links(fleet, names, others, one_way, deaf)
+    fleet.degrade(links, round_trips_ms, (loss or 0) / 100, 1000 * (bandwidth or 0))
+    click.echo(f"degraded: {_describe(names, others)}")
 
 
 @sandbox.command()
@@ -102,12 +169,7 @@ def skew(names: tuple[str, ...], by: str, data: Path) -> None:
 @_data
 def slow_disk(names: tuple[str, ...], by: str, data: Path) -> None:
     """Add fsync latency to the journals in regions or zones."""
-    from deploy.server.sandbox.durations import parse_duration_us
-
-    delay_ms = parse_duration_us(by) / 1000
-    if not 0 <= delay_ms <= 60_000:
-        raise click.BadParameter("must be between 0 and 60s", param_hint="--by")
-    fleet = _open(data)
+    delay_ms, fleet = _parse_ms(by, "--by"), _open(data)
     done = f"has {delay_ms:g} ms of added fsync latency"
     _each(fleet.resolve(names), partial(fleet.slow_disk, delay_ms=delay_ms), done)
 
@@ -115,6 +177,9 @@ def slow_disk(names: tuple[str, ...], by: str, data: Path) -> None:
 @sandbox.command()
 @_data
 def heal(data: Path) -> None:
-    """Clear all partitions, disk latency and clock skew. Network delays remain."""
+    """Clear the faults of all links, disks and clocks, and resume frozen hosts.
+
+    The delays of `boreal serve --wan` remain.
+    """
     _open(data).heal()
-    click.echo("all partitions, disk faults and clock skew were cleared")
+    click.echo("all faults of links, disks and clocks were cleared, and no host is frozen")

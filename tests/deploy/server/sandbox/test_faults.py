@@ -1,7 +1,7 @@
 """Tests of network fault injection.
 
-Goal: a delay applies in both directions, a cut link first stalls silently and later fails its connections, and the
-faults file may change at any time.
+Goal: a delay applies in both directions, a cut link first stalls silently and later fails its connections, an
+impaired one is slow but changes no data, and the faults file may change at any time.
 
 Method: connect through `FaultyNetwork` to a real loopback echo server, with and without faults in the file.
 """
@@ -9,6 +9,7 @@ Method: connect through `FaultyNetwork` to a real loopback echo server, with and
 from __future__ import annotations
 
 import asyncio
+import socket
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
@@ -28,6 +29,7 @@ from deploy.server.sandbox.faults import (
     write_delays,
     write_faults,
 )
+from deploy.server.sandbox.link_faults import LinkFault
 from journal.configuration import Peer
 from journal.runtime.host import SystemNetwork
 
@@ -183,6 +185,87 @@ def test_a_long_cut_ends_connections(tmp_path: Path, monkeypatch: pytest.MonkeyP
             write_faults(file, FaultSettings())
             await asyncio.sleep(3 * module.POLL_SECONDS)
             await round_trip_ms(await connect())
+
+    run(test())
+
+
+@pytest.mark.parametrize(
+    ("fault", "least_ms"),
+    [
+        (LinkFault(outward=("b",), delays_ms=(60,)), 60),
+        (LinkFault(inward=("b",), bytes_per_second=20_000), 100),  # 2560 bytes, less the burst
+        (LinkFault(outward=("b",), loss=0.5), 200),
+    ],
+)
+def test_an_impaired_link_is_slow_and_keeps_the_data(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: LinkFault, least_ms: int
+) -> None:
+    draws = iter([0.4])  # Only the first packet can be lost.
+    monkeypatch.setattr("random.random", lambda: next(draws, 0.9))
+
+    async def test() -> None:
+        write_faults(file := tmp_path / "faults.json", FaultSettings(link_faults=(fault,)))
+        async with echo(file) as (connect, _):
+            assert await round_trip_ms(await connect(), bytes(range(256)) * 10) >= least_ms
+
+    run(test())
+
+
+def test_low_bandwidth_holds_up_the_writer_until_it_ends(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "WINDOW_BYTES", 10_000)
+
+    async def test() -> None:
+        narrow = LinkFault(outward=("b",), bytes_per_second=8000)
+        write_faults(file := tmp_path / "faults.json", FaultSettings(link_faults=(narrow,)))
+        async with echo(file) as (connect, _):
+            reader, writer = await connect()
+            writer.write(data := bytes(range(256)) * 2000)  # At this bandwidth, it takes longer than `run` allows.
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(writer.drain(), 0.1)
+            file.unlink()
+            await writer.drain()
+            assert await reader.readexactly(len(data)) == data
+
+    run(test())
+
+
+def test_flapping_and_growing_delay_follow_the_clock(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    flapping = LinkFault(outward=("b",), began_at=100, flap_seconds=2)
+    growing = LinkFault(inward=("c",), began_at=100, delays_ms=(250, 500))
+    settings = FaultSettings(delays_ms={"c": 125}, link_faults=(flapping, growing))
+    write_faults(file := tmp_path / "faults.json", settings)
+    faults = Faults(file, [])
+    for now, is_cut, delay_seconds in (
+        (101, True, 0.375),
+        (103, False, 0.375),
+        (105, True, 0.625),
+        (903, False, 0.625),
+    ):
+        monkeypatch.setattr(time, "time", lambda now=now: now)
+        faults.refresh()
+        assert (faults.is_cut("b"), faults.delay_seconds("c", is_return=True)) == (is_cut, delay_seconds)
+        assert (faults.is_cut("c"), faults.delay_seconds("c")) == (False, 0.125)
+
+
+def test_a_frozen_process_keeps_its_sockets_and_answers_later(tmp_path: Path) -> None:
+    def ask(address: tuple[str, int], faults: Faults) -> bytes:
+        write_faults(tmp_path / "faults.json", FaultSettings(is_frozen=True))
+        while not faults.settings.is_frozen:
+            time.sleep(0.01)
+        with socket.create_connection(address, timeout=0.2) as client:
+            try:
+                client.sendall(b"ping")
+                with pytest.raises(TimeoutError):
+                    client.recv(4)
+            finally:
+                (tmp_path / "faults.json").unlink()
+            client.settimeout(None)
+            return client.recv(4)
+
+    async def test() -> None:
+        async with echo(tmp_path / "faults.json") as (connect, faults):
+            _, writer = await connect()
+            assert await asyncio.to_thread(ask, writer.get_extra_info("peername"), faults) == b"ping"
 
     run(test())
 

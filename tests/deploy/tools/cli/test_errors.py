@@ -85,6 +85,8 @@ data scrub --data missing | no node is running | `boreal start`
 data scrub --data junk | not in the expected format | `boreal status`
 node recover --data junk | holds no journal | data directory of a member
 sandbox kill east | no local fleet is running in boreal-service | `boreal serve --regions`
+sandbox degrade east | name a fault | --delay, --loss or --bandwidth
+sandbox degrade east --delay 1s,-1s | --delay | between 0 and 60s
 sandbox skew east --by soon | not a valid duration | write 12ms
 auth cert ca --out new --days 99999999 | --days | 36500
 auth cert node n9 --host h --ca junk --out new | not in PEM format | `boreal auth cert ca

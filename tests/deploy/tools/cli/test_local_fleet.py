@@ -21,9 +21,10 @@ from click.testing import CliRunner
 
 from deploy.control.fleet.state_backup import read_saved_state
 from deploy.control.service.bills import KINDS
+from deploy.control.service.local_hosts import FAULTS_NAME, all_hosts
 from deploy.server.backup.encryption import make_key
 from deploy.server.backup.target import BackupError
-from deploy.server.sandbox.faults import read_faults
+from deploy.server.sandbox.faults import FaultSettings, read_faults
 from deploy.tools.cli.discovery import fleet_client
 from deploy.tools.cli.main import main
 from loadtest.service import wait_until
@@ -63,6 +64,10 @@ def running(command: str, **variables: str) -> Iterator[str]:
 
 def states() -> dict[str, str]:
     return {each["host"]["region"]: each["state"] for each in json.loads(boreal("status --json", None))["hosts"]}
+
+
+def faults() -> list[FaultSettings]:
+    return [read_faults(host / FAULTS_NAME) for host in all_hosts(Path("boreal-service"))]
 
 
 def write(number: int) -> None:
@@ -128,7 +133,14 @@ def test_a_fleet_without_its_first_region(tmp_path: Path) -> None:
         boreal("sandbox slow-disk ohio west --by 300ms")  # every majority has one of them
         wait_until(lambda: seconds_to_commit(url) >= 0.3)
         boreal("sandbox heal")
-        assert not read_faults(Path("boreal-service/hosts/ohioa/faults.json")).disk_delay_ms
+        assert not any(each.disk_delay_ms for each in faults())
+        assert "no host is left" in boreal("sandbox degrade east --from easta --loss 5", 1)
+        boreal("sandbox degrade east --deaf --delay 400ms")  # every commit needs a message to the client's region
+        wait_until(lambda: seconds_to_commit(url) >= 0.4)
+        boreal("sandbox partition west --from ohio --flap 1s --one-way")
+        assert [each.troubled_peers for each in faults()] == [{"1", "2"}, {"0"}, {"0", "1"}]
+        boreal("sandbox heal")
+        assert not any(each.troubled_peers for each in faults())
         for command, advice in {
             "kill east": "boreal sandbox kill",
             "sandbox revive": "boreal sandbox heal",
@@ -157,12 +169,19 @@ def test_a_fleet_without_its_first_region(tmp_path: Path) -> None:
         boreal("sandbox revive")
         wait_until(lambda: set(states().values()) == {"up"})
 
-        boreal("sandbox partition east")
+        # One link is cut, and then the other, which leaves the region cut off.
+        boreal("sandbox partition east --from ohio")
+        wait_until(lambda: "the network between east and ohio is slow or cut" in boreal("status", None))
+        boreal("sandbox partition east --from west")
         wait_until(lambda: states()["east"] == "silent")
         write(2)
         boreal("sandbox heal")
         wait_until(lambda: set(states().values()) == {"up"})
-        boreal("sandbox kill east")
+
+        # The commands avoid a frozen host, and the fleet can stop with one.
+        boreal("sandbox freeze east")
+        wait_until(lambda: states() == {"east": "silent", "ohio": "up", "west": "up"})
+        boreal("sandbox kill ohio")
     assert "`boreal serve`" in boreal("status", 1)
     with running("serve"), psycopg.connect(url) as connection:
         assert connection.execute("TABLE t ORDER BY id").fetchall() == [(1,), (2,)]
