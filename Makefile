@@ -122,7 +122,7 @@ fuzz: $(VENV)/.release-ready
 	$(BIN)/python -m tests.fuzz --minutes $(MINUTES) $(TESTS)
 
 # Test installation, upgrade and replacement on hosts with systemd and sshd (docs/guides/install.md). This needs
-# root and the Debian packages mmdebstrap, systemd-container, iproute2 and openssh-client.
+# root and the Debian packages mmdebstrap, systemd-container, iproute2, nftables and openssh-client.
 hosts: $(VENV)/.release-ready
 	$(BIN)/python -m pytest -m release tests/hosts
 

@@ -19,11 +19,12 @@ import shutil
 import subprocess
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 
 SUITE = "bookworm"
 PACKAGES = "systemd,systemd-sysv,dbus,libpam-systemd,openssh-server,iproute2,procps,python3,libstdc++6,ca-certificates"
+OPERATOR_ADDRESS = "10.0.0.1"
 BOOT_SECONDS_MAX = 120.0
 BLKIO = Path("/sys/fs/cgroup/blkio")
 """The cgroup v1 controller that throttles disks. It exists only on systems that use cgroup v1."""
@@ -127,9 +128,12 @@ class Machine:
 
     def run(self, command: str) -> str:
         """Run a shell command on the host as root, and return its output."""
-        first = next(self._group.rglob("init.scope/cgroup.procs")).read_text().split()[0]
         namespaces = ("--mount", "--uts", "--ipc", "--net", "--pid")
-        return run("nsenter", f"--target={first}", *namespaces, "/bin/bash", "-ec", command, cwd="/")
+        return run("nsenter", f"--target={self._init_pid()}", *namespaces, "/bin/bash", "-ec", command, cwd="/")
+
+    def entered(self) -> AbstractContextManager[None]:
+        """Make this thread's new connections come from the host."""
+        return _entered(f"/proc/{self._init_pid()}/ns/net")
 
     def power_off(self) -> None:
         """Kill all of the host's processes immediately."""
@@ -196,6 +200,9 @@ class Machine:
         if self._directory.exists():
             shutil.rmtree(self._directory)
 
+    def _init_pid(self) -> str:
+        return next(self._group.rglob("init.scope/cgroup.procs")).read_text().split()[0]
+
     def _is_reachable(self) -> bool:
         """Check whether sshd accepts a connection. systemd does not wait for the network to be configured."""
         probe = ["nsenter", f"--net=/run/netns/{self._namespace}", "bash", "-c", f": < /dev/tcp/{self.address}/22"]
@@ -230,7 +237,7 @@ class Machines:
         for command in (
             "link set lo up",
             "link add name bridge0 type bridge",
-            "address add 10.0.0.1/16 dev bridge0",
+            f"address add {OPERATOR_ADDRESS}/16 dev bridge0",
             "link set bridge0 up",
         ):
             run("nsenter", f"--net=/run/netns/{self._namespace}", "ip", *command.split())
@@ -239,15 +246,9 @@ class Machines:
         """Return a command line that runs `command` locally, in the hosts' network namespace."""
         return ["nsenter", f"--net=/run/netns/{self._namespace}", *(str(part) for part in command)]
 
-    @contextmanager
-    def entered(self) -> Iterator[None]:
+    def entered(self) -> AbstractContextManager[None]:
         """Move this thread, and the threads and processes that it starts, into the hosts' network namespace."""
-        with open("/proc/thread-self/ns/net") as own, open(f"/run/netns/{self._namespace}") as theirs:
-            assert ctypes.CDLL(None).setns(theirs.fileno(), 0) == 0
-            try:
-                yield
-            finally:
-                assert ctypes.CDLL(None).setns(own.fileno(), 0) == 0
+        return _entered(f"/run/netns/{self._namespace}")
 
     def operate(self, *command: str | Path) -> subprocess.CompletedProcess[str]:
         """Run a command in the hosts' network namespace, with an `ssh` that can log in to the hosts."""
@@ -291,6 +292,16 @@ class Machines:
             self._group.rmdir()
         if Path("/run/netns", self._namespace).exists():
             run("ip", "netns", "delete", self._namespace)
+
+
+@contextmanager
+def _entered(network_namespace: str) -> Iterator[None]:
+    with open("/proc/thread-self/ns/net") as own, open(network_namespace) as theirs:
+        assert ctypes.CDLL(None).setns(theirs.fileno(), 0) == 0
+        try:
+            yield
+        finally:
+            assert ctypes.CDLL(None).setns(own.fileno(), 0) == 0
 
 
 def _device(directory: Path) -> str:

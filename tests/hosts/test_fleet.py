@@ -136,7 +136,7 @@ def operator(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Operator]:
     yield from operate(tmp_path_factory.mktemp("operator"))
 
 
-def operate(home: Path, features: str = "") -> Iterator[Operator]:
+def operate(home: Path, features: str = "", addresses: dict[str, str] = ADDRESSES) -> Iterator[Operator]:
     """Boot empty hosts, yield their operator, and remove them. See `Machine.features`."""
     directory, resolve = Path(tempfile.gettempdir()) / "boreal-test-fleet", socket.getaddrinfo
     directory.mkdir(exist_ok=True)
@@ -148,7 +148,7 @@ def operate(home: Path, features: str = "") -> Iterator[Operator]:
             address = ADDRESSES["west1" if host.startswith("api.") else names[0]]
         return resolve(address, *arguments, **options)
 
-    with contextlib.closing(Machines(directory, ADDRESSES)) as machines, pytest.MonkeyPatch.context() as patch:
+    with contextlib.closing(Machines(directory, addresses)) as machines, pytest.MonkeyPatch.context() as patch:
         made = Operator(machines, home)
         for machine in machines.all:
             machine.features = features
