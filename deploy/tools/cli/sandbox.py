@@ -160,7 +160,7 @@ def skew(names: tuple[str, ...], by: str, data: Path) -> None:
 
     skew_us, fleet = parse_duration_us(by), _open(data)
     direction = "behind" if skew_us < 0 else "ahead"
-    _each(fleet.resolve(names), partial(fleet.skew, skew_us=skew_us), f"is {abs(skew_us) / 1000:g} ms {direction}")
+    _each(fleet.resolve(names), partial(fleet.skew, skew_us=skew_us), f"is {abs(skew_us) / 1000:.12g} ms {direction}")
 
 
 @sandbox.command("slow-disk")
