@@ -227,7 +227,7 @@ class Statuses:
         try:
             status = ask(self._operator.file(name, DIRECTORY), STATUS, True)
             text = f"{[each.state for each in status.hosts]} {status.problems}"
-            text += " BLAMES A HEALTHY REGION" * self._blames_healthy(status)
+            text += " NAMES A HEALTHY REGION" * self._blames_healthy(status)
         except Unavailable as error:
             text = str(error)
         if text != self._printed.get(name):
