@@ -22,7 +22,7 @@ RETRANSMIT_SECONDS = 0.2
 """Linux's shortest retransmission timeout, which doubles with each loss of the same packet."""
 RETRANSMIT_SECONDS_MAX = 3.2
 BURST_SECONDS = 0.02
-"""A link that was idle may send this much of its bandwidth at once, so that a fast one needs no timer per packet."""
+"""A link that was idle may use this much of its bandwidth in a burst, so that a fast one needs no timer per packet."""
 STEP_SECONDS = 5.0
 """How long each step of a growing delay lasts."""
 
