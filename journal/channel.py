@@ -32,7 +32,7 @@ import msgspec
 from journal.callbacks import resolve_future
 from journal.configuration import Peer
 from journal.environment import Environment, Listening
-from journal.frames import PeerReader, read_frame, write_frame
+from journal.frames import PeerReader, abort, read_frame, write_frame
 from journal.raft.credentials import certificate_refusal
 from journal.raft.transport import CHANNEL, UNSENT_BYTES_MAX, Hello, Welcome, dial, hello_refusal, read_hello
 
@@ -181,7 +181,7 @@ class Channel:
             self.send(_PROBE, 0, -1)  # No node knows this kind, so each replies None, and no request has this number.
         elif not self.is_closed:
             logger.info("closed the connection to %s, which does not answer", self.name)
-            self._writer.transport.abort()
+            abort(self._writer)
             self.close()
 
     def _write(self, frame: bytes) -> None:
@@ -190,7 +190,7 @@ class Channel:
             self.close()
         elif self._writer.transport.get_write_buffer_size() > UNSENT_BYTES_MAX:
             logger.warning("closed the connection to %s, which does not read its messages", self.name)
-            self._writer.transport.abort()  # `close` alone would wait for the buffer to drain
+            abort(self._writer)  # `close` alone would wait for the buffer to drain
             self.close()
         else:
             write_frame(self._writer, frame)
@@ -201,7 +201,7 @@ class Channel:
         self._silent_seconds += 1
         if self._silent_seconds > SILENT_SECONDS and not self.may_be_silent:
             logger.info("closed the connection to %s, which has been silent for %d s", self.name, SILENT_SECONDS)
-            self._writer.transport.abort()
+            abort(self._writer)
             self.close()
         else:
             self._timer = self._loop.call_later(1, self._beat)

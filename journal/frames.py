@@ -8,6 +8,7 @@ iterations and 25 µs, twice per commit.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Callable, Iterable
 from typing import SupportsIndex
 
@@ -18,6 +19,13 @@ _EVERYTHING = 1 << 30
 def write_frame(writer: asyncio.StreamWriter, body: bytes) -> None:
     """Queue one frame for sending."""
     writer.write(len(body).to_bytes(4, "big") + body)
+
+
+def abort(writer: asyncio.StreamWriter) -> None:
+    """End a connection without sending what is queued. It may have been closed already."""
+    # Some releases of Python raise this for a TLS transport that has been closed twice, and is thus ending anyway.
+    with contextlib.suppress(AttributeError):
+        writer.transport.abort()
 
 
 async def read_frame(reader: asyncio.StreamReader, bytes_max: int = FRAME_BYTES_MAX) -> bytes:

@@ -44,7 +44,7 @@ from pysyncobj.transport import Transport
 
 from journal.configuration import FOUNDER, Added, Peer
 from journal.environment import CONNECT_SECONDS_MAX, Environment, Listening
-from journal.frames import PeerReader, read_frame, write_frame
+from journal.frames import PeerReader, abort, read_frame, write_frame
 from journal.raft.credentials import certificate_refusal
 from journal.raft.messages import History, SideMessage, decode_message, encode_message
 
@@ -443,7 +443,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         if self._serving:
             await asyncio.wait(self._serving, timeout=_GOODBYE_SECONDS_MAX)
         for writer in self._inbound:
-            writer.transport.abort()
+            abort(writer)
         if self._serving:
             await asyncio.wait(self._serving, timeout=_GOODBYE_SECONDS_MAX)
 

@@ -30,7 +30,7 @@ from deploy.control.service.settings import ServiceSettings
 from deploy.server.config import ConfigError
 from frontend.wire.auth.access_keys import AccessKeys
 from journal.durable_files import replace_file
-from journal.frames import PeerReader, read_frame, write_frame
+from journal.frames import PeerReader, abort, read_frame, write_frame
 from journal.process_time import trusted_time
 
 logger = logging.getLogger(__name__)
@@ -84,7 +84,7 @@ async def join(settings: ServiceSettings, token: str) -> None:
         async with asyncio.timeout(JOIN_SECONDS_MAX):
             reader, writer = await asyncio.open_connection(address, port, ssl=tls, server_hostname=JOIN)
             with contextlib.ExitStack() as closing:
-                closing.callback(writer.transport.abort)
+                closing.callback(abort, writer)
                 if fingerprint(peer_certificate(writer)) != expected:
                     raise JoinError(f"the host at {address}:{port} is not the one that has issued the token")
                 request = _Request(secret.encode(), key.certificate, f"{own.address}:{own.port}", fleet)

@@ -15,6 +15,7 @@ import math
 import socket
 import ssl
 from collections.abc import Callable, Iterator
+from functools import partial
 
 import msgspec
 
@@ -29,7 +30,7 @@ from deploy.control.service.proxy_slots import ProxySlots
 from deploy.control.service.supervisor import not_active, stranded
 from frontend.errors import SqlError
 from journal.channel import Kind
-from journal.frames import read_frame, write_frame
+from journal.frames import abort, read_frame, write_frame
 from journal.pending_connections import PendingConnections
 
 CHECK_SECONDS = 0.25
@@ -234,7 +235,7 @@ class Proxy:
                                 f"{PROXY}@{host.address}", host.port, self._tls
                             )
                     closing.callback(writer.close)
-                    closing.enter_context(self._watched(node, writer.transport.abort))
+                    closing.enter_context(self._watched(node, partial(abort, writer)))
                     closing.enter_context(self._counted(writer, host.name, node.identifier, message))
                     write_frame(writer, msgspec.msgpack.encode((self._links.name, node.identifier, message)))
                     if refusal := await read_frame(reader):
@@ -254,17 +255,17 @@ class Proxy:
         self, writer: asyncio.StreamWriter, host: str, identifier: str, client: Client, *, is_member_host: bool = False
     ) -> Iterator[None]:
         """Give a connection a slot. Its bytes are encrypted, so both hosts learn of its login from the node."""
-        key, abort = (identifier, client.address, client.port), writer.transport.abort
+        key, end = (identifier, client.address, client.port), partial(abort, writer)
 
         def on_login() -> None:
             try:
                 log_in()
             except SqlError:  # sessions have taken the account's last slots since this client connected
-                abort()
+                end()
             if is_member_host:
                 self._tasks.spawn(self._report_login(host, key))
 
-        with self._slots.holding(self.accounts, cluster_of(identifier), client.address, abort) as log_in:
+        with self._slots.holding(self.accounts, cluster_of(identifier), client.address, end) as log_in:
             if client.move is not None:
                 log_in()
             self._hosts[writer], self._logins[key] = host, on_login
@@ -341,7 +342,7 @@ class Proxy:
         """End the connections through hosts that have fallen silent, so that clients reconnect and locks are freed."""
         for writer, host in self._hosts.items():
             if host not in self._links.present:
-                writer.transport.abort()
+                abort(writer)
 
 
 async def copy_bytes(
@@ -359,7 +360,7 @@ async def copy_bytes(
     local.setblocking(False)
 
     def evict() -> None:
-        writer.transport.abort()
+        abort(writer)
         pumps[0].cancel()
 
     async def outward() -> None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Collection
+from typing import NamedTuple
 
 from deploy.control import machine
 from deploy.control.fleet import restoration
@@ -49,6 +50,12 @@ _UNAVAILABLE, _DEGRADED, _EXPOSED, _MOVING, _OUTDATED = _FINDINGS = (
 )
 
 
+class _Answer(NamedTuple):
+    status: HostStatus
+    problems: list[str]
+    is_missing: bool
+
+
 class StatusJudge:
     """The status as this host reports it."""
 
@@ -71,7 +78,13 @@ class StatusJudge:
         is_system_down = bool(problems)
 
         ordered = sorted(state.hosts.values(), key=lambda host: (host.region, host.zone, host.name))
-        hosts = await asyncio.gather(*[self._ask(each, problems) for each in ordered])
+        answers = await asyncio.gather(*map(self._ask, ordered))
+
+        # A host that has connected meanwhile, as when this one returns from a partition, has not been asked at all.
+        if any(each.is_missing and each.status.host.name in self._links.present for each in answers):
+            answers = await asyncio.gather(*map(self._ask, ordered))
+        hosts = [each.status for each in answers]
+        problems += [problem for each in answers for problem in each.problems]
 
         # The answers may have taken long, so the states are decided together, from one set of presences.
         # However healthy its host is, a node is not ready without a quorum, or without a good link to its leader.
@@ -102,7 +115,7 @@ class StatusJudge:
             if failing := sorted(presence.placements_where(lambda it: it.is_failing) - excused):
                 problems.append(f"{len(failing)} member(s) on host {name} fail, such as {failing[0]}; its log says why")
 
-        if self._repair.is_paused:
+        if self._repair.is_paused and state.hosts.keys() - links.present.keys():
             problems.append("repairs are paused, because a third of the hosts are silent; drain those that are lost")
         problems += filter(None, [drain_obstacle(state, name) for name, it in state.hosts.items() if it.is_draining])
         problems += [f"host {name} is slow: its disk delays commits" for name in sorted(self._slow_disks())]
@@ -119,9 +132,10 @@ class StatusJudge:
 
     # ── hosts ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    async def _ask(self, host: Host, problems: list[str]) -> HostStatus:
+    async def _ask(self, host: Host) -> _Answer:
         """Return what a host says about itself, with the state `behind` unless it has confirmed that it is ready."""
         links, status = self._links, HostStatus(host, "behind", self._state.node_counts[host.name])
+        problems = []
         try:
             if full_disk := await links.call(host.name, FULL_DISK, True):
                 problems.append(f"host {host.name}: {full_disk}")
@@ -132,12 +146,12 @@ class StatusJudge:
             problems += await links.call(host.name, DIFFERENCES, True)
         except Unavailable:
             status.state = "behind"
-            return status
+            return _Answer(status, problems, is_missing=True)
 
         with contextlib.suppress(Unavailable):  # release 0.2.0 does not know the request
             status.scrub = await links.call(host.name, SCRUB, True)
         problems += [f"host {host.name}: {each}" for each in scrub_problems(status.scrub)]
-        return status
+        return _Answer(status, problems, is_missing=False)
 
     async def _is_ready(self, name: str) -> bool:
         """Ask whether all nodes of a host are ready. Raise Unavailable."""

@@ -16,7 +16,7 @@ from deploy.control.fleet.state import ADMISSIONS, Admission, State
 from deploy.server.certificates import ChangingContext
 from journal.durable_files import replace_file
 from journal.environment import ConnectionHandler
-from journal.frames import PeerReader, write_frame
+from journal.frames import PeerReader, abort, write_frame
 from journal.raft.transport import FULL_STOP, Welcome
 
 logger = logging.getLogger(__name__)
@@ -120,7 +120,7 @@ class Trust:
             self.certificates = certificates
             for writer, certificate in self._accepted.items():
                 if self.refusal(certificate):
-                    writer.transport.abort()
+                    abort(writer)
             for callback in self.on_change:
                 callback(changed)
 

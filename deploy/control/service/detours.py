@@ -9,6 +9,7 @@ from collections.abc import Mapping
 
 from journal.configuration import split_host
 from journal.environment import ConnectionHandler, Listening, Network
+from journal.frames import abort
 
 Address = tuple[str, int]
 Detours = Mapping[Address, Address]
@@ -38,9 +39,9 @@ class DetourNetwork:
             if address in changed and not attempt.expired():
                 attempt.reschedule(0)
         for writer, address in list(self._writers.items()):
-            if address in changed and not writer.is_closing():  # A closed TLS transport cannot be aborted.
+            if address in changed:
                 del self._writers[writer]
-                writer.transport.abort()
+                abort(writer)
 
     async def listen(self, handler: ConnectionHandler, host: str, port: int, tls: ssl.SSLContext | None) -> Listening:
         """Listen on the underlying network. A forwarded connection arrives like any other."""
