@@ -185,13 +185,17 @@ def _run(order: Order, directory: Path) -> Result:
         generator.seed(f"{order.seed}/{number}")
     logging.root.handlers, logging.root.level = [checks.LogChecker()], logging.INFO
     kernel.on_crash = checks.on_crash
-    if order.mutant:
-        mutants.install(order.mutant)
 
     module, _, name = order.scenario.partition(":")
     scenario, values = inspect.unwrap(getattr(importlib.import_module(module), name)), []
     operator = network.computers["10.9.0.9"] = Computer("laptop", "10.9.0.9", "")
-    main = Process(operator, "operator", lambda: values.append(scenario(**order.arguments)))
+
+    def run_scenario() -> None:
+        if order.mutant:  # Its imports may need the simulated system, and so a thread.
+            mutants.install(order.mutant)
+        values.append(scenario(**order.arguments))
+
+    main = Process(operator, "operator", run_scenario)
 
     def supervise() -> None:
         if kernel.now > SECONDS_MAX:

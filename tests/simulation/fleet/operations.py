@@ -80,7 +80,8 @@ def lose_host(fleet: Fleet, host: Host) -> None:
     with _planned("lost host", host):
         host.destroy()
         _add_successor(fleet, host)
-        if kernel.chance.random() < 0.5 or len(fleet.hosts) <= 3:  # Otherwise `host_lost_seconds` runs out.
+        can_wait = len(fleet.hosts) > 3 and host.settings.host_lost_seconds < OPERATION_SECONDS_MAX
+        if kernel.chance.random() < 0.5 or not can_wait:  # Otherwise `host_lost_seconds` runs out.
             retried(lambda: host.name in fleet.state.hosts and fleet.drain(host), OPERATION_SECONDS_MAX)
         _wait_until_empty(fleet, host)
 
