@@ -174,7 +174,8 @@ def blamed(fleet: Fleet, status: FleetStatus) -> list[Host]:
 
 
 def _named(fleet: Fleet, sentence: str) -> list[Host]:
-    return [each for each in fleet.hosts if each.region in sentence or (each.name and each.name in sentence)]
+    hosts = *fleet.hosts, *fleet.retired
+    return [each for each in hosts if each.region in sentence or (each.name and each.name in sentence)]
 
 
 def _is_suspect(host: Host) -> bool:
