@@ -10,10 +10,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable, Iterable
+from itertools import count
 from typing import SupportsIndex
 
 FRAME_BYTES_MAX = 64 << 20
 _EVERYTHING = 1 << 30
+_serials = count()
 
 
 def write_frame(writer: asyncio.StreamWriter, body: bytes) -> None:
@@ -53,6 +55,7 @@ class PeerReader(asyncio.StreamReader):
     Attributes:
         introduced: Callback to invoke once the peer has identified itself. Until then, the connection may be evicted to
             make room for new ones.
+        serial: Orders the connections of this process by when they were accepted, which is before their handshakes.
     """
 
     introduced: Callable[[], None] = staticmethod(lambda: None)
@@ -62,6 +65,10 @@ class PeerReader(asyncio.StreamReader):
     _chunks: list[bytes]  # the received pieces of an incomplete frame
     _size = 0  # their total size
     _needed = 4  # the size at which they hold the frame, or at least its length
+
+    def __init__(self, loop: asyncio.AbstractEventLoop | None = None) -> None:
+        super().__init__(loop=loop)
+        self.serial = next(_serials)
 
     async def frames(self, take: Callable[[bytes], None], taken: Callable[[], None] = lambda: None) -> None:
         """Call `take` with every frame until the connection ends. This method exits only by raising.

@@ -346,6 +346,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
         self._inbound: set[asyncio.StreamWriter] = set()  # all accepted connections
         self._inbound_of: dict[str, asyncio.StreamWriter] = {}  # the current one of each accepted peer
         self._hellos: dict[str, Hello] = {}  # the last hello of each peer, which outlasts its connection
+        self._serials: dict[str, int] = {}  # likewise, the `PeerReader.serial` of that connection
         self.region = ""
         self.runs_sql = False
         self.node_id: int | None = None
@@ -738,6 +739,12 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
                 if accept:
                     await accept(hello, reader, writer)
                 return
+
+            # The hello of a connection that the peer has given up can arrive after its successor's. A peer's frames
+            # must never be reordered, because the leader rejects the proposals in those that it has seen skipped.
+            if reader.serial < self._serials.get(hello.name, 0):
+                return
+            self._serials[hello.name] = reader.serial
 
             # A peer connects again only if it has given up the older connection, which may still look open here.
             name = hello.name

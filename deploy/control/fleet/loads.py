@@ -55,12 +55,12 @@ class Loads:
         # A node that is neither ready nor stranded sleeps, is waking, or has a full disk, on which it still reads.
         return self._links.has_quorum(placement) and not all(each.is_stranded for each in loads)
 
-    def is_behind(self, node: Node, others: Iterable[Node]) -> bool:
-        """Check whether a node has been running but not ready for `BEHIND_SECONDS`, while another has been ready."""
+    def is_behind(self, node: Node, others: Iterable[Node], seconds: float = BEHIND_SECONDS) -> bool:
+        """Check whether a node has been running but not ready for this long, while another has been ready."""
         now = machine.monotonic()
 
         def has_been(each: Node, *, is_ready: bool) -> bool:
-            return now - self._since.get(each.host, {}).get((each.identifier, is_ready), now) >= BEHIND_SECONDS
+            return now - self._since.get(each.host, {}).get((each.identifier, is_ready), now) >= seconds
 
         return has_been(node, is_ready=False) and any(has_been(each, is_ready=True) for each in others)
 

@@ -34,6 +34,8 @@ from journal.frames import abort, read_frame, write_frame
 from journal.pending_connections import PendingConnections
 
 CHECK_SECONDS = 0.25
+EVACUATION_SECONDS = 2.0
+"""How long a node that is not ready has to give up its sessions, before other hosts end those that they proxy."""
 CONNECTING_MAX = 32
 CONNECT_SECONDS_MAX = 5.0
 STALLED_MAX = 512
@@ -300,11 +302,15 @@ class Proxy:
     # ── clients of nodes that have failed ──────────────────────────────────────────────────────────────────────────
 
     def _is_replaced(self, node: Node) -> bool:
-        """Check whether this host cannot get through to a node, while it could to another that is ready."""
-        if not self._routes.is_impaired(node.host):
+        """Check whether a node's clients would be better off at another node of its region, even if they must abort."""
+        routes, loads = self._routes, self._loads
+        if loads.of(node).is_ready and not routes.is_impaired(node.host):
             return False
-        others = [each for each in self._nodes(node.slot.cluster) if not self._routes.is_impaired(each.host)]
-        return any(self._loads.of(each).is_ready for each in others)
+        others = [each for each in self._nodes(node.slot.cluster) if not routes.is_impaired(each.host)]
+        near = [each for each in others if each.slot.cluster == node.slot.cluster and loads.of(each).is_ready]
+
+        # A node that hangs cannot give up its sessions, and neither can one of release 0.2.0.
+        return bool(near) and (routes.is_impaired(node.host) or loads.is_behind(node, near, EVACUATION_SECONDS))
 
     async def _leave_failed_nodes(self) -> None:
         """End the proxied connections that lead nowhere, and take the sessions off this host's failed nodes."""

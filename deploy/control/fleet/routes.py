@@ -79,6 +79,13 @@ class _Path:
     helper: str = ""
 
 
+def may_pass(source: Host, helper: Host, target: Host) -> bool:
+    """Check whether the `region_sets` of both ends let their traffic pass through a third host."""
+    regions = {source.region, helper.region, target.region}
+    is_inside = helper.region in (source.region, target.region)
+    return is_inside or all(any(map(regions.issubset, it.region_sets)) for it in (source, target) if it.region_sets)
+
+
 class Routes:
     """The state of this host's links.
 
@@ -156,6 +163,7 @@ class Routes:
             await asyncio.sleep(REDIAL_SECONDS)
         else:
             path.pinged_tick = path.failed_tick = math.inf
+            self._links.close_refused()  # The host may have been removed since the handshake.
 
     def _on_answer(self, path: _Path, answer: bool | None) -> None:
         """Note how long a ping has taken. An overdue one whose connection ends stays unanswered."""
@@ -208,13 +216,13 @@ class Routes:
             return [path.helper]
 
         # Rows are encrypted on their way, but an operator's `region_sets` still say where they may go.
-        own, ends = hosts[links.name], {hosts[links.name].region, path.host.region}
-        allowed = ends.union(*(each for each in own.region_sets if ends.issubset(each)))
+        own = hosts[links.name]
+        ends = {own.region, path.host.region}
         able = [
             other.host
             for name, other in self._paths.items()
             if other is not path and links.is_up(name) and not self.is_impaired(name)
-            if path.host.name in links.present[name].hears and (other.host.region in allowed or not own.region_sets)
+            if path.host.name in links.present[name].hears and may_pass(own, other.host, path.host)
         ]
 
         # A fault between two regions needs a third one, and a fault within a region is best avoided within it.

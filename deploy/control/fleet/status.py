@@ -88,7 +88,7 @@ class StatusJudge:
 
         # The answers may have taken long, so the states are decided together, from one set of presences.
         # However healthy its host is, a node is not ready without a quorum, or without a good link to its leader.
-        has_failed_cluster = is_system_down or any(map(self._is_unavailable, state.placements.values()))
+        has_failed_cluster = is_system_down or any(map(self._is_unavailable, self._judged_placements()))
         slow, link_ends = self._slow_hosts() | self._slow_disks(), set().union(*self._bad_links())
         for each in hosts:
             self._decide_state(each, slow, has_other_cause=has_failed_cluster or each.host.name in link_ends)
@@ -107,8 +107,7 @@ class StatusJudge:
             return [CUT_OFF]
         state, links, problems = self._state, self._links, []
 
-        # Any tenant can revoke its key or exceed its memory, which must not keep the fleet from being upgraded.
-        excused = {key for each in links.present.values() for key in each.placements_where(lambda it: it.is_excused)}
+        excused = self._excused()
         for name, presence in links.present.items():
             if presence.is_outdated:
                 problems.append(f"host {name} takes no clients, because it cannot store changes; its log says why")
@@ -120,7 +119,7 @@ class StatusJudge:
         problems += filter(None, [drain_obstacle(state, name) for name, it in state.hosts.items() if it.is_draining])
         problems += [f"host {name} is slow: its disk delays commits" for name in sorted(self._slow_disks())]
         problems += restoration.problems(state) + wrong_clocks(links) + self._network_problems()
-        return problems + self._cluster_problems(excused, names_clusters=names_clusters)
+        return problems + self._cluster_problems(names_clusters=names_clusters)
 
     @property
     def _has_majority(self) -> bool:
@@ -236,18 +235,30 @@ class StatusJudge:
 
     # ── clusters ───────────────────────────────────────────────────────────────────────────────────────────────────
 
+    def _excused(self) -> set[str]:
+        """Return the placements whose tenants have revoked a key or exceeded their memory, which blocks no upgrade."""
+        present = self._links.present.values()
+        return {key for each in present for key in each.placements_where(lambda it: it.is_excused)}
+
+    def _judged_placements(self) -> list[Placement]:
+        state, excused = self._state, self._excused()
+        return [
+            placement
+            for key, placement in state.placements.items()
+            if key == SYSTEM or (key not in excused and state.clusters[key].takes_clients)
+        ]
+
     def _is_unavailable(self, placement: Placement) -> bool:
         return bool(placement.voters) and not self._loads.is_available(placement)
 
-    def _cluster_problems(self, excused: Collection[str], *, names_clusters: bool) -> list[str]:
+    def _cluster_problems(self, *, names_clusters: bool) -> list[str]:
         """Return one sentence for each finding that applies to some cluster."""
         state, capacity = self._state, Capacity.of(self._state, self._links)
         releases = {host.release for host in state.hosts.values()}
         found: dict[str, list[str]] = {each: [] for each in _FINDINGS}
-        for key, placement in state.placements.items():
-            is_judged = key == SYSTEM or (key not in excused and state.clusters[key].takes_clients)
-            if is_judged and (finding := self._finding(placement, capacity, releases)):
-                found[finding].append(key)
+        for placement in self._judged_placements():
+            if finding := self._finding(placement, capacity, releases):
+                found[finding].append(placement.key)
 
         problems = []
         for finding, keys in found.items():

@@ -114,10 +114,15 @@ class _Process(Child):
 
     def wake(self, *, has_caller: bool) -> None:
         """Send `Wake` if a caller or a hold needs that."""
+        was_paused = self.is_paused
         if has_caller and self.demand in ("ending", "none") and self.channel.offer(Wake(has_demand=True)):
             self.demand, self.is_paused = "starting", False
         elif self.is_held and self.is_paused and self.channel.offer(Wake(has_demand=False)):
             self.is_paused = False
+
+        # A paused node reports rarely. With its old report, `Supervisor.loads` would take it for one that hangs.
+        if was_paused and not self.is_paused:
+            self.load = None
 
 
 @dataclass(eq=False)

@@ -298,6 +298,28 @@ def test_stop_ends_all_connection_handlers(tmp_path: Path, caplog: pytest.LogCap
     assert "Exception in callback" not in caplog.text
 
 
+def test_an_older_connection_whose_hello_is_late_delivers_nothing() -> None:
+    async def work(left: End, right: End) -> None:
+        await left.transport.stop()
+        hello, port = _encode(Hello(PROTOCOL_VERSION, "test", "node-0")), right.transport._own.port
+        older, newer = [await asyncio.open_connection("127.0.0.1", port) for _ in range(2)]
+
+        def send(writer: asyncio.StreamWriter, commit_index: int) -> None:
+            for frame in (hello, b"\0" + _encode((0.0, 3, HEARTBEAT | {"commit_index": commit_index}))):
+                writer.write(len(frame).to_bytes(4, "big") + frame)
+
+        send(newer[1], 2)
+        assert await right.deliver(60)
+        send(older[1], 1)
+        assert await older[0].read() == b""
+        right.transport.deliver(right.settle)
+        assert [each["commit_index"] for each in right.received] == [2]
+        for _, writer in (older, newer):
+            writer.close()
+
+    pair(work)
+
+
 def test_peer_with_a_superseded_identity_is_disconnected() -> None:
     """Check a peer that connected before the log identified the real voter; its queued messages are dropped."""
 

@@ -69,7 +69,7 @@ def test_decisions(monkeypatch: pytest.MonkeyPatch, situation: str, takeover_sec
         return Proxy(context, Mock())
 
     proxy = asyncio.run(new_proxy())
-    assert proxy._is_replaced(NODES[0]) == (situation == "bad link")
+    assert proxy._is_replaced(NODES[0]) == (situation in ("not ready", "bad link"))
     assert [node.host for node in proxy._nodes("e")] == route.split()
 
     # The clients of a node that is not ready are sent on by its own host, whichever host they have come through.
