@@ -7,7 +7,6 @@ virtual. `outages.measure` also checks the rows, the liveness and the honesty of
 from __future__ import annotations
 
 import time
-from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
 import pytest
@@ -15,7 +14,7 @@ import pytest
 from deploy.control.fleet.status import CUT_OFF
 from tests.simulation.fleet import faults, outages
 from tests.simulation.fleet.clients import Client, open_shop, query
-from tests.simulation.fleet.fleet import EAST, OHIO, REGIONS, WEST, Fleet, run_on
+from tests.simulation.fleet.fleet import EAST, OHIO, REGIONS, WEST, Fleet
 from tests.simulation.fleet.launcher import simulated
 from tests.simulation.fleet.system.kernel import kernel
 from tests.simulation.fleet.trace import trace
@@ -96,23 +95,3 @@ def test_distance_jitter_and_load_change_nothing(seconds: int) -> None:
     assert outages.leader_region(fleet, identifier) == leader
     assert not [line for line in trace.lines[began_line:] if "leader" in line or "slow" in line]
     assert not [error for client in clients for _, error in client.errors if not error.startswith("40001")]
-
-
-@pytest.mark.slow
-@simulated
-def test_a_node_that_wakes_from_a_pause_refuses_no_login() -> None:
-    fleet = Fleet(EAST, idle_seconds=1)
-    fleet.create("shop")
-    url, office = fleet.url("shop", EAST), fleet.offices[EAST]
-
-    def open_pool() -> None:
-        with psycopg.connect(url), ThreadPoolExecutor(20) as pool:
-            time.sleep(15)  # The node has only an idle session, so it pauses, and its last report gets old.
-            logins = []
-            for _ in range(20):
-                logins.append(pool.submit(psycopg.connect, url))
-                time.sleep(0.01)
-            for each in logins:
-                each.result().close()
-
-    run_on(office, open_pool)

@@ -21,7 +21,7 @@ from msgspec.structs import replace
 
 from deploy.control.service.clusters import Cluster, ClusterStore
 from deploy.control.service.settings import ServiceSettings
-from deploy.control.service.supervisor import Hooks, Supervisor
+from deploy.control.service.supervisor import LATE_SECONDS, Hooks, Supervisor
 from deploy.server.certificates import make_authority, make_node
 from deploy.server.config import Config, MemberSetting
 from tests.deploy.control.machines import real_processes
@@ -224,6 +224,21 @@ def test_idle_sessions_end_at_the_memory_limit(tmp_path: Path) -> None:
         async with await host.connect() as session, host.awake("b"):
             with pytest.raises(psycopg.errors.AdminShutdown):
                 await session.execute("SELECT")
+        await host.close()
+
+    asyncio.run(check())
+
+
+def test_a_node_that_wakes_from_a_long_pause_is_not_stranded(tmp_path: Path) -> None:
+    async def check() -> None:
+        host = Host(tmp_path, {})
+        await host.store.save(RECORD)
+        async with await host.connect():
+            await until(lambda: host.process.is_paused)
+            host.process.kill_at -= 2 * LATE_SECONDS  # as if its last heartbeat were that old
+            host.process.wake(has_caller=True)
+            assert not host.process.is_paused
+            assert not [load for load in host.loads().values() if load.is_stranded]
         await host.close()
 
     asyncio.run(check())
