@@ -475,6 +475,8 @@ class Backups:
                     await machine.in_thread(self._threads, await_commits, data)
                     return await work()
             except (BorealError, OSError) as error:
+                if self._store.get(record.identifier) is None:  # It has been deleted meanwhile, which is no fault.
+                    break
                 logger.error("cluster %s: a requested backup has failed: %s", record.identifier, error)
         return None
 
