@@ -153,6 +153,7 @@ class Evacuate(msgspec.Struct, frozen=True):
 
     Attributes:
         may_move: Another node of the region can take them. Those that do not move end, and their clients reconnect.
+            If only its disk is full, the node keeps those that are unable to move.
     """
 
     may_move: bool

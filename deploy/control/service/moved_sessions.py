@@ -196,7 +196,10 @@ class MovedSessions:
                 # A session that has come from another node returns there, and that node looks further.
                 if order.may_move or isinstance(connection.channel, _Link):
                     self._leave(0, connection)
-                if connection in self._listener.connections:
+
+                # A session that cannot move has state to lose, such as a lock, and on a full disk it can still read.
+                may_stay = order.may_move and self._node.has_joined
+                if connection in self._listener.connections and not may_stay:
                     connection.terminate(_cannot_commit())
 
         for each in list(self._listener.connections):
