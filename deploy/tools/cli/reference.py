@@ -395,7 +395,8 @@ def error_classes() -> list[type[BorealError]]:
 def _tree(root: type[BorealError]) -> Iterator[type[BorealError]]:
     yield root
     for child in sorted(root.__subclasses__(), key=lambda each: each.__name__):
-        yield from _tree(child)
+        if child.__module__.partition(".")[0] in PACKAGES:  # The tests have errors of their own.
+            yield from _tree(child)
 
 
 def errors_page() -> str:
