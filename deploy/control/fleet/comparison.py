@@ -59,8 +59,15 @@ class Comparison:
         self._tried_at: dict[str, float] = {}
         context.links.serve(_NOTES, self._notes)
         context.links.on_change.append(self._forget_absent)
-        context.tasks.repeat("compare this host's members with their peers", self.compare, CHECK_SECONDS)
-        self._wake_soon = context.tasks.repeat("wake the members that are behind", self._wake, CHECK_SECONDS)
+        context.tasks.repeat(
+            "compare this host's members with their peers",
+            self.compare,
+            CHECK_SECONDS,
+            rests_if=lambda: context.state.is_alone,
+        )
+        self._wake_soon = context.tasks.repeat(
+            "wake the members that are behind", self._wake, CHECK_SECONDS, rests_if=lambda: context.state.is_alone
+        )
 
     def start(self) -> None:
         """Start looking for members whose files were replaced while the service was stopped."""

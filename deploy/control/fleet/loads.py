@@ -40,7 +40,7 @@ class Loads:
         self._sent_at = 0.0
         links.endpoint.serve(_LOADS, lambda _, report, __: self._note(*report))
         links.on_change.append(self._forget_silent)
-        tasks.repeat("report the load of this host's nodes", self._send, CHECK_SECONDS)
+        tasks.repeat("report the load of this host's nodes", self._send, CHECK_SECONDS, rests_if=self._is_idle)
 
     def of(self, node: Node) -> NodeLoad:
         """Return a node's load. One that does not run, or whose host is silent, is idle and not ready."""
@@ -68,6 +68,10 @@ class Loads:
         now, earlier = machine.monotonic(), self._since.get(host, {})
         states = [(identifier, load.is_ready) for identifier, load in loads.items()]
         self.by_host[host], self._since[host] = loads, {each: earlier.get(each, now) for each in states}
+
+    def _is_idle(self) -> bool:
+        """Check whether this host is on its own and runs no node. A node's demand wakes `_send` again."""
+        return len(self._links.present) == 1 and not (self._supervisor.demanded or self.by_host[self._links.name])
 
     async def _send(self) -> None:
         name, own = self._links.name, self._supervisor.loads()

@@ -84,7 +84,12 @@ class Proxy:
         context.links.endpoint.serve(_CANCEL, lambda _, key, __: context.supervisor.cancel(*key))
         context.links.on_change.append(self._drop_orphans)
         context.links.on_change.append(
-            context.tasks.repeat("take clients off failed nodes", self._leave_failed_nodes, CHECK_SECONDS)
+            context.tasks.repeat(
+                "take clients off failed nodes",
+                self._leave_failed_nodes,
+                CHECK_SECONDS,
+                rests_if=lambda: context.state.is_alone,
+            )
         )
 
     def offer(self, identifier: str, client: machine.Socket, message: Client) -> bool:

@@ -45,7 +45,9 @@ class Takeover:
         self._heard_at: dict[str, float] = {}  # by host
         self._useless_since: dict[Node, float] = {}
         self._running: set[str] = set()
-        context.tasks.repeat("check the voters of this region", self._check, CHECK_SECONDS)
+        context.tasks.repeat(
+            "check the voters of this region", self._check, CHECK_SECONDS, rests_if=lambda: context.state.is_alone
+        )
 
     def changes(self) -> Changes:
         """Return the placements that do not show yet that a node on this host is its region's voter."""

@@ -54,12 +54,18 @@ class Tasks:
         return task
 
     def repeat(
-        self, what: str, step: Callable[[], Awaitable[object]], seconds: float | None = None
+        self,
+        what: str,
+        step: Callable[[], Awaitable[object]],
+        seconds: float | None = None,
+        *,
+        rests_if: Callable[[], bool] = lambda: False,
     ) -> Callable[[], None]:
         """Have `step` run at `start`, after each call of the returned function, after a failure, and every `seconds`.
 
         Args:
             what: Completes "could not …" in the log, which does not repeat an error.
+            rests_if: While this holds, the step runs only every `RESTING_SECONDS` and after each `stay_active`.
         """
         assert not self._has_started, "the step would never run"
         wanted = asyncio.Event()
@@ -77,17 +83,17 @@ class Tasks:
                     await asyncio.sleep(RETRY_SECONDS)
                     continue
                 logged = ""
-                await self._wait(wanted, seconds)
+                await self._wait(wanted, seconds, is_resting=rests_if())
 
         self._steps.append(run)
         return wanted.set
 
-    async def _wait(self, wanted: asyncio.Event, seconds: float | None) -> None:
+    async def _wait(self, wanted: asyncio.Event, seconds: float | None, *, is_resting: bool) -> None:
         """Wait until a step is wanted, or its interval has passed if it has one."""
         if not seconds:
             await wanted.wait()
             return
-        if machine.monotonic() > self._active_until:
+        if is_resting or machine.monotonic() > self._active_until:
             self._resting.add(wanted)
             seconds = max(seconds, RESTING_SECONDS)
         timer = asyncio.get_running_loop().call_later(seconds, wanted.set)
