@@ -10,7 +10,8 @@ starts at the mark.
 
 The mark is overwritten in place, alternating between two slots. A torn write therefore leaves the other slot intact,
 and a full disk does not matter. It is kept in two files. After a restart the ids are ahead of the clock, so a node that
-had lost its only copy of the newest mark would start at the same id again.
+had lost its only copy of the newest mark would start at the same id again. So would an old copy of a member's
+directory, which therefore looks for its ids in the journal once it has caught up (`skip_used`).
 
 A transaction whose id SQL reveals gets an `ordered_id` instead (`frontend.services.transaction_registry`).
 
@@ -151,6 +152,12 @@ class TransactionIds:
 
         self._last_us = last_us
         return range(first, first + (count << NODE_BITS), 1 << NODE_BITS)
+
+    def skip_used(self, txids: Iterable[int]) -> None:
+        """Continue after all that a forgotten process can have reserved, given the ids that have recently committed."""
+        own = [txid for txid in txids if txid < FIRST_ORDERED_ID and node_of_transaction(txid) == self._node]
+        if own and (newest_us := time_of_transaction(max(own))) > self._last_us:
+            self._last_us = newest_us + _RESERVED_US
 
     def end_reservation(self) -> int:
         """Give up the reserved ids, so that the next one needs `reserve` again. Return the newest id's timestamp."""

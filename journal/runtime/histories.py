@@ -23,6 +23,8 @@ from contextlib import suppress
 from journal.errors import DamagedHistory, HistoryDiffers, NodeFatal
 from journal.event import Verdict
 from journal.log.pauses import Pauses
+from journal.proposals.transaction_ids import TransactionIds
+from journal.proposals.transaction_status import CLOCKS_APART_US_MAX
 from journal.raft.identity import Identities
 from journal.raft.messages import EntryId, History
 from journal.runtime.applier import Applier
@@ -39,7 +41,9 @@ _TOO_OLD = "the first has run from an old disk image, and no longer retains the 
 class Histories:
     """Applies the rules of the module docstring for one replica."""
 
-    def __init__(self, core: Core, applier: Applier, reads: Reads, identities: Identities) -> None:
+    def __init__(
+        self, core: Core, applier: Applier, reads: Reads, identities: Identities, transaction_ids: TransactionIds
+    ) -> None:
         self._lifetime = core.lifetime
         self._name = core.settings.name
         self._wall_us = core.environment.clock.wall_us
@@ -51,6 +55,7 @@ class Histories:
         self._applier = applier
         self._reads = reads
         self._identities = identities
+        self._transaction_ids = transaction_ids
 
         self._reported: dict[str, History] = {}
         """The last history of each peer that has been accepted."""
@@ -277,5 +282,12 @@ class Histories:
 
     def _on_caught_up(self) -> None:
         """Durably lift the restrictions on this member's votes (rules 2 and 4)."""
+        # An old copy also has an old mark of transaction ids, and a reused id would get another transaction's verdict.
+        if self._identities.has_gone_back:
+            events = self._events
+            with suppress(DamagedHistory):  # The repair takes much longer than ids stay ahead of the clock.
+                recent = events.transaction_ids(events.commit_ts - CLOCKS_APART_US_MAX, events.commit_ts)
+                self._transaction_ids.skip_used(txid for _, txid in recent)
+
         self._log.end_loss()
         self._identities.end_going_back()

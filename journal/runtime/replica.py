@@ -315,7 +315,7 @@ class Replica:
         self.applier = applier = Applier(core, applied)
         self.reads = reads = Reads(core, applier)
         self.members = members = Members(core, applier)
-        self.histories = Histories(core, applier, reads, members.identities)
+        self.histories = Histories(core, applier, reads, members.identities, self.transaction_ids)
         self.proposer = proposer = Proposer(core, applier)
         self.propose, self.submit = proposer.propose, proposer.submit  # Hot path: bound methods save a call.
         self.propose_large, self.begin_large = proposer.propose_large, proposer.begin_large

@@ -717,10 +717,6 @@ def test_storage_view_ahead_of_the_journal(cluster: LocalCluster) -> None:
     for number in range(9000, 9010):
         insert_until_committed(cluster, other, number)
     stop(cluster, other)
-
-    # A crash never sets the mark of transaction ids back. With the old one, the node would repeat its last ids.
-    for mark in journal.glob("transaction-ids*"):
-        shutil.copy(mark, older)
     shutil.rmtree(journal)
     older.rename(journal)
     began = cluster.log(other).stat().st_size

@@ -14,7 +14,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from journal.errors import NodeFatal
-from journal.proposals.transaction_ids import BLOCK_MAX, IdMark, TransactionIds, node_of_transaction
+from journal.proposals.transaction_ids import (
+    BLOCK_MAX,
+    NODE_BITS,
+    IdMark,
+    TransactionIds,
+    node_of_transaction,
+    ordered_id,
+)
 from tests.journal.simulated import Loss, SimulatedDisk
 from tests.journal.test_event import Wall
 
@@ -107,6 +114,16 @@ def test_no_id_is_used_again_after_damage_to_one_file(path: str, damage: str) ->
         disk.open(path).write(older if damage == "lost write" else bytes(len(older)), 0)
 
     assert ids_of(disk, wall).next() > max(used)
+
+
+def test_an_old_copy_skips_the_ids_that_have_committed_since() -> None:
+    wall = Wall()
+    lost, restored, other = (TransactionIds(wall, node, after_us=5_000_000) for node in (7, 7, 8))
+    committed = [lost.next(), other.block(BLOCK_MAX)[-1], ordered_id(1, 1 << 50)]
+    row_ids = lost.block(1000)
+
+    restored.skip_used(committed)
+    assert row_ids[-1] < restored.next() < row_ids[-1] + (5_000_000 << NODE_BITS)
 
 
 def test_ids_are_reserved_seldom_and_a_failure_hands_out_none() -> None:
