@@ -18,7 +18,6 @@ import os
 import random
 import secrets
 import select
-import shutil
 import socket
 import stat
 import time
@@ -151,8 +150,9 @@ class Machine:
         return await listen(host, port)
 
     def disk_usage(self, path: Path) -> DiskUsage:
-        usage = shutil.disk_usage(path)
-        return DiskUsage(usage.total, usage.free)
+        from deploy.server.host_faults import disk_bytes  # Most commands never need it.
+
+        return DiskUsage(*disk_bytes(path))
 
     def memory_bytes(self) -> int:
         return os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")

@@ -34,6 +34,7 @@ from deploy.control.fleet.trust import Admissions
 from deploy.control.service.fork_server import preload
 from deploy.control.service.local_hosts import FAULTS_NAME, is_serving
 from deploy.control.service.settings import ADDRESSES_NAME, FLEET_KEY_NAME, ServiceSettings
+from deploy.server import host_faults
 from deploy.server.config import ConfigError
 from deploy.server.data_directory import LAUNCHER_NAME, holder, lock, wait_until_free
 from deploy.server.sandbox.durations import parse_wan
@@ -91,8 +92,11 @@ class FleetFaults:
         for file, own in zip(self._files, self._regions, strict=True):
             write_delays(file, {str(host): delay_between(wan, own, each) for host, each in enumerate(self._regions)})
 
-    def cut(self, sources: Collection[int], targets: Collection[int]) -> None:
-        """Stall the connections that `sources` open to `targets`, which carry Raft's messages in that direction."""
+    def cut(self, sources: Collection[int], targets: Collection[int | str]) -> None:
+        """Stall the connections that `sources` open to `targets`, which are hosts or `host_faults.SERVICES`.
+
+        Between hosts, those connections carry Raft's messages in that direction.
+        """
         for file in (self._files[each] for each in sources):
             change_faults(file, cut=tuple(sorted({*read_faults(file).cut, *map(str, targets)})))
 
@@ -130,10 +134,14 @@ class FleetFaults:
         """Add `delay_ms` to every fsync of the journals on a host."""
         change_faults(self._files[host], disk_delay_ms=delay_ms)
 
+    def fill_disk(self, host: int) -> None:
+        """Make a host's service and nodes find no free space, and keep its journals from growing."""
+        change_faults(self._files[host], disk_full=True)
+
     def heal(self) -> None:
         """Clear all faults. The delays of `set_wan` remain."""
         for file in self._files:
-            change_faults(file, cut=(), link_faults=(), is_frozen=False, skew_us=0, disk_delay_ms=0.0)
+            change_faults(file, cut=(), link_faults=(), is_frozen=False, skew_us=0, disk_delay_ms=0.0, disk_full=False)
 
 
 class LocalFleet:
@@ -199,6 +207,10 @@ class LocalFleet:
             else:
                 self._faults.cut(*each)
 
+    def cut_off_services(self, names: Sequence[str], services: Sequence[str]) -> None:
+        """Make some of `host_faults.SERVICES` unreachable from the hosts."""
+        self._faults.cut(self._named(names), services)
+
     def degrade(
         self, links: Sequence[Ends], round_trips_ms: Sequence[float], loss: float, bytes_per_second: int
     ) -> None:
@@ -222,6 +234,11 @@ class LocalFleet:
         """Add `delay_ms` to every fsync of the hosts' journals."""
         for number in self._named([name]):
             self._faults.slow_disk(number, delay_ms)
+
+    def fill_disk(self, name: str) -> None:
+        """Leave the hosts no free disk space."""
+        for number in self._named([name]):
+            self._faults.fill_disk(number)
 
     def heal(self) -> None:
         """Clear all faults, except that killed hosts stay down."""
@@ -312,6 +329,7 @@ def _launch(
     def run(host: ServiceSettings, announces: bool) -> None:
         exit_with_parent(launcher)
         os.setsid()  # Ctrl-C is for the launcher
+        os.environ[host_faults.VARIABLE] = os.path.abspath(host.faults_file)
         for each in signals:
             signal.signal(each, signal.SIG_DFL)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, signals)

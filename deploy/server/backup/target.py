@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 import msgspec
 
-from deploy.server import confinement
+from deploy.server import confinement, host_faults
 from deploy.server.backup.status_file import without_secrets
 from journal import system
 from journal.disk_files import DISK_FULL
@@ -153,9 +153,8 @@ def open_target(address: str, *, is_archive: bool = False) -> Target:
     """
     if confinement.current and (is_archive or confinement.current.backup_token):
         return BrokeredTarget(address, confinement.current.backup_token)
-    if "://" not in address:
-        return DirectoryTarget(Path(address))
-    return BucketTarget(address)
+    target = BucketTarget(address) if "://" in address else DirectoryTarget(Path(address))
+    return _SandboxTarget(target) if host_faults.is_in_sandbox() else target
 
 
 @contextlib.contextmanager
@@ -393,6 +392,36 @@ class BucketTarget:
                 continue
             except (self._obstore.exceptions.BaseError, OSError) as error:
                 raise BackupError(f"cannot remove {self._address}/{name}: {_first_line(error)}") from error
+
+
+class _SandboxTarget:
+    """A target that fails while `boreal sandbox` has cut this host off from it."""
+
+    def __init__(self, target: Target) -> None:
+        self._target = target
+
+    def __str__(self) -> str:
+        return str(self._target)
+
+    def _reach(self, kind: type[BackupError] = BackupError) -> Target:
+        if host_faults.is_cut(host_faults.BUCKET):
+            raise kind(f"cannot reach {self}: {host_faults.REASON}")
+        return self._target
+
+    def put(self, name: str, file: Path) -> None:
+        self._reach().put(name, file)
+
+    def get(self, name: str, file: Path) -> None:
+        self._reach(Unreadable).get(name, file)
+
+    def stream(self, name: str) -> Generator[bytes]:
+        yield from self._reach(Unreadable).stream(name)
+
+    def items(self, folder: str) -> list[Item]:
+        return self._reach().items(folder)
+
+    def remove(self, names: Sequence[str]) -> None:
+        self._reach().remove(names)
 
 
 class BrokeredTarget:

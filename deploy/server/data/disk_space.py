@@ -13,12 +13,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import shutil
 import time
 from collections import deque
 from collections.abc import Callable
 from pathlib import Path
 
+from deploy.server.host_faults import disk_bytes
 from journal import system
 from journal.raft.free_space import UNLIMITED
 
@@ -81,7 +81,7 @@ class DiskSpace:
         self._ballast_bytes = 0
         self._is_ballast_growing = False
         self._samples: deque[tuple[float, int]] = deque(maxlen=round(TREND_SECONDS / SAMPLE_SECONDS))
-        self.total_bytes, _, self.free_bytes = shutil.disk_usage(directory)
+        self.total_bytes, self.free_bytes = disk_bytes(directory)
         self.reserve_bytes = default_reserve_bytes(self.total_bytes) if reserve_bytes is None else reserve_bytes
         self.room_bytes = self.total_bytes
         self.share_room_bytes, self.share_reserve_bytes = UNLIMITED, 0
@@ -136,7 +136,7 @@ class DiskSpace:
         if self._is_ballast_growing:  # the file takes the space before its size shows that
             return self.room_bytes
         try:
-            self.total_bytes, _, free = shutil.disk_usage(self._directory)
+            self.total_bytes, free = disk_bytes(self._directory)
             self._ballast_bytes = self._ballast.stat().st_size if self._ballast.exists() else 0
         except OSError:  # the next write finds out what is wrong with the disk
             return self.room_bytes

@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from deploy.server import confinement
+from deploy.server import confinement, host_faults
 from journal.errors import EXTRAS_HINT, BorealError
 
 FORMS = "arn:aws:kms:REGION:ACCOUNT:key/ID, vault:MOUNT/NAME or file:/PATH"
@@ -162,9 +162,15 @@ def packages_for(patterns: list[str]) -> set[str]:
     return {each.package for each in _PROVIDERS if each.package and each.pattern.partition(":")[0] in schemes}
 
 
+def _call(uri: str, data: bytes, *, wraps: bool) -> bytes:
+    if host_faults.is_cut(host_faults.KMS):
+        raise KeyInaccessible(uri, host_faults.REASON, is_refusal=False)
+    return provider_of(uri).call(uri, data, wraps)
+
+
 def wrap(uri: str, secret: bytes) -> bytes:
     """Return a `WrappedKey` as JSON. Raise EncryptionError unless the KMS both wraps the secret and unwraps it."""
-    wrapped = msgspec.json.encode(WrappedKey(uri, provider_of(uri).call(uri, secret, True)))
+    wrapped = msgspec.json.encode(WrappedKey(uri, _call(uri, secret, wraps=True)))
     if unwrap(wrapped) != secret:  # permission to encrypt alone would lose the data at the next start
         raise KeyInaccessible(uri, "it does not return what it has wrapped", is_refusal=True)
     return wrapped
@@ -181,4 +187,4 @@ def decode(wrapped: bytes) -> WrappedKey:
 def unwrap(wrapped: bytes) -> bytes:
     """Return the secret in the result of `wrap`. Raise KeyInaccessible, or another EncryptionError."""
     key = decode(wrapped)
-    return provider_of(key.uri).call(key.uri, key.ciphertext, False)
+    return _call(key.uri, key.ciphertext, wraps=False)

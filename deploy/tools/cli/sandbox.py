@@ -112,9 +112,20 @@ def freeze(names: tuple[str, ...], data: Path) -> None:
 def partition(
     names: tuple[str, ...], others: tuple[str, ...], one_way: bool, deaf: bool, flap: str, data: Path
 ) -> None:
-    """Cut the links between regions or zones and all others."""
+    """Cut the links between regions or zones and all others.
+
+    `--from bucket` cuts the hosts off from the backup target instead, and `--from kms` from all KMS keys.
+    """
+    from deploy.server.host_faults import SERVICES
+
     flap_seconds, fleet = _parse_ms(flap, "--flap") / 1000, _open(data)
-    fleet.partition(_links(fleet, names, others, one_way, deaf), flap_seconds)
+    services = [each for each in others if each in SERVICES]
+    if not services:
+        fleet.partition(_links(fleet, names, others, one_way, deaf), flap_seconds)
+    elif len(services) < len(others) or one_way or deaf or flap_seconds:
+        raise click.UsageError(f"--from {services[0]} needs a command of its own, without the options for links")
+    else:
+        fleet.cut_off_services(names, services)
     click.echo(f"{'flapping' if flap_seconds else 'cut off'}: {_describe(names, others)}")
 
 
@@ -172,6 +183,18 @@ def slow_disk(names: tuple[str, ...], by: str, data: Path) -> None:
     delay_ms, fleet = _parse_ms(by, "--by"), _open(data)
     done = f"has {delay_ms:g} ms of added fsync latency"
     _each(fleet.resolve(names), partial(fleet.slow_disk, delay_ms=delay_ms), done)
+
+
+@sandbox.command("full-disk")
+@_names
+@_data
+def full_disk(names: tuple[str, ...], data: Path) -> None:
+    """Leave regions or zones no free disk space.
+
+    Nothing is written to the real disk to fill it.
+    """
+    fleet = _open(data)
+    _each(fleet.resolve(names), fleet.fill_disk, "has a full disk")
 
 
 @sandbox.command()

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import os
 import shlex
 import shutil
 import subprocess
@@ -14,6 +15,7 @@ import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import patch
 
 import psycopg
 import pytest
@@ -22,8 +24,10 @@ from click.testing import CliRunner
 from deploy.control.fleet.state_backup import read_saved_state
 from deploy.control.service.bills import KINDS
 from deploy.control.service.local_hosts import FAULTS_NAME, all_hosts
+from deploy.server import host_faults
 from deploy.server.backup.encryption import make_key
 from deploy.server.backup.target import BackupError
+from deploy.server.keys.kms import KeyInaccessible, wrap
 from deploy.server.sandbox.faults import FaultSettings, read_faults
 from deploy.tools.cli.discovery import fleet_client
 from deploy.tools.cli.main import main
@@ -112,6 +116,37 @@ def test_a_local_fleet_is_restored_with_its_url_and_bill(tmp_path: Path) -> None
         assert "1000" in boreal("sql shop -c 'SELECT count(*) FROM t'")
         assert "2 of 17" in boreal("fleet quota")
         assert replication_dpus() == billed > 0
+
+
+@pytest.mark.release
+@pytest.mark.timeout(900)
+def test_a_full_disk_and_an_unreachable_bucket_or_kms(tmp_path: Path) -> None:
+    def status() -> str:
+        return boreal("status --json", None)
+
+    Path("fleet.toml").write_text(f'backup_target = "{tmp_path}/backups"\nbackup_seconds = 2\n')
+    with running("serve --regions east,ohio,west --zones 1 --pg-port 0 --api-port 0 --config fleet.toml"):
+        fleet_client(None).call("CreateNamedCluster", name="shop", multiRegion=True)
+        boreal("sql shop -c 'CREATE TABLE t (id int)'")
+        boreal("sandbox full-disk ohio")
+        until(lambda: "is full, with 0 of" in status())
+        until(lambda: "ERROR" not in boreal("sql shop --region east -c 'INSERT INTO t VALUES (1)'", None))
+        boreal("sandbox heal")
+        until(lambda: not json.loads(status())["problems"])
+
+        assert "a command of its own" in boreal("sandbox partition east --from bucket --from ohio", 2)
+        boreal("sandbox partition east ohio west --from bucket --from kms")
+        boreal("sql shop -c 'INSERT INTO t VALUES (2)'")
+        boreal("fleet quota 000000000000 clusters=17")
+        until(lambda: host_faults.REASON in status())
+
+        (key := tmp_path / "kms.key").write_bytes(bytes(32))
+        with patch.dict(os.environ, {host_faults.VARIABLE: f"boreal-service/{FAULTS_NAME}"}):
+            with pytest.raises(KeyInaccessible, match="could not be reached"):
+                wrap(f"file:{key}", bytes(32))
+            boreal("sandbox heal")
+            wrap(f"file:{key}", bytes(32))
+        until(lambda: host_faults.REASON not in status())
 
 
 def seconds_to_commit(url: str) -> float:
