@@ -14,6 +14,7 @@ import contextlib
 import logging
 import socket
 import ssl
+from typing import Any
 
 from journal.environment import ConnectionHandler
 from journal.frames import PeerReader
@@ -27,6 +28,26 @@ PENDING_SECONDS_MAX = 10.0
 _BACKLOG = 128
 _SHORTAGE_SECONDS = 0.05
 """How long to wait for a free file descriptor before retrying accept."""
+
+
+async def accept(listening: socket.socket) -> tuple[socket.socket, Any]:
+    """Return the next connection of a non-blocking socket, and its address. Raise OSError.
+
+    `loop.sock_accept` logs an internal error and leaks the connection if one arrives just as its caller is canceled.
+    """
+    loop, descriptor = asyncio.get_running_loop(), listening.fileno()
+    while True:
+        with contextlib.suppress(BlockingIOError):
+            connected, address = listening.accept()
+            connected.setblocking(False)
+            return connected, address
+
+        readable = asyncio.Event()
+        loop.add_reader(descriptor, readable.set)
+        try:
+            await readable.wait()
+        finally:
+            loop.remove_reader(descriptor)
 
 
 class PeerListener:
@@ -51,11 +72,10 @@ class PeerListener:
         self._pending.close()
 
     async def _accept(self, listening: socket.socket) -> None:
-        loop = asyncio.get_running_loop()
         with listening:
             while True:
                 try:
-                    connected, address = await loop.sock_accept(listening)
+                    connected, address = await accept(listening)
                 except OSError as error:
                     # The client has disconnected, or no file descriptor is free. Other connections wait in the kernel's
                     # backlog.

@@ -22,6 +22,7 @@ from deploy.control.service.router import ClientConnection, server_name
 from journal.environment import ConnectionHandler
 from journal.frames import PeerReader
 from journal.pending_connections import PendingConnections
+from journal.raft.listener import accept
 from journal.runtime.host import keep_alive
 
 logger = logging.getLogger(__name__)
@@ -66,7 +67,7 @@ class FleetPort:
         """Serve a listening socket until the task is canceled."""
         while True:
             try:
-                connected, address = await self._loop.sock_accept(listening)
+                connected, address = await accept(listening)
                 self._tasks.spawn(self._serve(connected, address[0]))
                 for _ in range(ACCEPTS_MAX - 1):
                     connected, address = listening.accept()

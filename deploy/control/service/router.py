@@ -41,6 +41,7 @@ from frontend.wire.startup import CLUSTER_ID_OPTIONS
 from frontend.wire.tls import ALPN, FIRST_BYTE, ServerTls, TlsChannel
 from journal import system
 from journal.pending_connections import PendingConnections
+from journal.raft.listener import accept
 
 logger = logging.getLogger(__name__)
 
@@ -211,7 +212,7 @@ class Router:
         loop = asyncio.get_running_loop()
         while True:
             try:
-                client, address = await loop.sock_accept(listening)
+                client, address = await accept(listening)
             except OSError as error:
                 logger.warning("could not accept a connection: %s", error)
                 await asyncio.sleep(_ACCEPT_PAUSE_SECONDS)
