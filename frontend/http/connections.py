@@ -107,11 +107,6 @@ class HttpConnections:
             connection.mark_authenticated(on_lost)
             connection.handler_bytes = handler_bytes
 
-    def end_exemption(self, request: web.Request) -> None:
-        """Undo `mark_authenticated` before the request ends."""
-        if (connection := self.present.get(request.protocol)) is not None:
-            connection.end_exemption()
-
     def note_login(self, request: web.Request) -> None:
         """Record that a request has logged in."""
         if (connection := self.present.get(request.protocol)) is not None:

@@ -12,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
 from functools import partial
 from typing import Any, Literal, NamedTuple, Protocol
 
@@ -171,18 +171,20 @@ class _Handler:
     async def _respond(self, service: AwsService, name: str, request: web.Request, entry: Entry) -> web.Response:
         status, headers = 200, {"x-amzn-RequestId": entry.request_id, "Cache-Control": "no-store"}
         owners = set[str]()
-        try:
-            response = await self._call(service, name, request, entry, owners)
-            entry.response_elements = None if entry.read_only else without_secrets(response)
-        except Exception as caught:
-            error = _as_api_error(caught, entry)
-            code = query_error_code(error) if service.protocol == "query" else error.name
-            entry.error_code = headers["x-amzn-ErrorType"] = code
-            entry.error_message = _bounded(str(error))
-            status, response = error.status, {"message": entry.error_message, **error.members}
-        request.app[CONNECTIONS].end_exemption(request)  # `CALLS_MAX` does not limit the waits for the audit log
-        if name not in POLLED_OPERATIONS or entry.error_code or self._is_first_of_minute(entry):
-            await self._audit.write(entry, *entry.copies_for(owners))
+
+        # A call keeps its slot until it is in the audit log. On a slow disk, further calls are then refused unexecuted.
+        with ExitStack() as slot:
+            try:
+                response = await self._call(service, name, request, entry, owners, slot)
+                entry.response_elements = None if entry.read_only else without_secrets(response)
+            except Exception as caught:
+                error = _as_api_error(caught, entry)
+                code = query_error_code(error) if service.protocol == "query" else error.name
+                entry.error_code = headers["x-amzn-ErrorType"] = code
+                entry.error_message = _bounded(str(error))
+                status, response = error.status, {"message": entry.error_message, **error.members}
+            if name not in POLLED_OPERATIONS or entry.error_code or self._is_first_of_minute(entry):
+                await self._audit.write(entry, *entry.copies_for(owners))
         body, content_type = _encode(service, entry, response)
         return web.Response(status=status, body=body, headers=headers, content_type=content_type)
 
@@ -194,9 +196,13 @@ class _Handler:
         return len(self._polls) > count
 
     async def _call(
-        self, service: AwsService, name: str, request: web.Request, entry: Entry, owners: set[str]
+        self, service: AwsService, name: str, request: web.Request, entry: Entry, owners: set[str], slot: ExitStack
     ) -> Response:
-        """Carry out a call, and add its caller and its parameters to the audit entry as they become known."""
+        """Carry out a call, and add its caller and its parameters to the audit entry as they become known.
+
+        Args:
+            slot: Gets the call's place among `CALLS_MAX`.
+        """
         if self._settings.api_uses_tls and not request.secure:
             raise ApiError("AccessDeniedException", "TLS is required: use an endpoint URL that starts with https://")
         await self._accounts.wait_for_address(entry.source_address)
@@ -233,15 +239,16 @@ class _Handler:
         entry.request_parameters = without_secrets(decoded)
         if signed is None:
             entry.identify(key := await service.unsigned[name](decoded))
-        with self._accounts.calling(key.account, CALLS_MAX):
-            # Otherwise a slow call would count as an idle connection, which other callers could evict.
-            request.app[CONNECTIONS].mark_authenticated(request, lambda: None)
-            await self._accounts.take_turn(key.account)
-            if policy := getattr(decoded, "policy", None):  # the operation then finds it in the parser's cache
-                await self._accounts.compute(key.account, partial(_check_policy, policy))
-            return await service.call(
-                decoded, Caller(key, entry.source_address, entry.aws_region, self._settings.memberships, owners=owners)
-            )
+        slot.enter_context(self._accounts.calling(key.account, CALLS_MAX))
+
+        # Otherwise a slow call would count as an idle connection, which other callers could evict.
+        request.app[CONNECTIONS].mark_authenticated(request, lambda: None)
+        await self._accounts.take_turn(key.account)
+        if policy := getattr(decoded, "policy", None):  # the operation then finds it in the parser's cache
+            await self._accounts.compute(key.account, partial(_check_policy, policy))
+        return await service.call(
+            decoded, Caller(key, entry.source_address, entry.aws_region, self._settings.memberships, owners=owners)
+        )
 
 
 def _operation_name(service: AwsService, routed: str, headers: Mapping[str, str], body: bytes) -> str:

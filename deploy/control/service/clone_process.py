@@ -87,13 +87,14 @@ def create_clone(order: CloneOrder) -> RangeSource | None:
 
 def _clone_backup(order: CloneOrder, config: Config) -> RangeSource | None:
     identities = parse_identities(order.secret_key, "restore.key") if order.secret_key else []
-    saved = EncryptingTarget(open_target(order.backup), (), identities).with_kms_keys()
+    saved = EncryptingTarget(open_target(order.backup), (), identities)
     if order.share is not None:
-        restore_share(saved, config, *order.share)
+        restore_share(saved.with_kms_keys(), config, *order.share)
         return None
 
-    # A source that has itself just been cloned writes the mark only with its first upload.
+    # A source that has itself just been cloned writes its mark and its wrapped key only with its first upload.
     point = _await_upload(order, saved) if order.source_directory else RestorePoint()
+    saved = saved.with_kms_keys()
     require_mark(saved)
 
     def restore_by_range(listing: Listing) -> RangeSource | None:
