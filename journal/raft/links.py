@@ -41,6 +41,8 @@ BYTES_PER_SECOND_MIN = 2 << 20
 """A link that carries this much is busy and not slow, however long its queue is."""
 USUAL_RISE = 0.01 / 3600
 """How fast the usual round trip may rise: 10 ms per hour. A longer route thus becomes normal, but a fault does not."""
+TROUBLE_SECONDS = 12.0
+"""For this long after a late round trip, a slow link is reported to operators. It bridges the pauses of flapping."""
 RECOVERY_SECONDS = 30.0
 RECOVERY_SECONDS_MAX = 480.0
 RELAPSE_SECONDS = 600.0
@@ -67,11 +69,11 @@ class Hysteresis:
     def __init__(self) -> None:
         self.is_slow = False
         self._recovery_seconds = RECOVERY_SECONDS
-        self._late_at = self._recovered_at = -math.inf
+        self.late_at = self._recovered_at = -math.inf
 
     def on_late(self, now: float, *, is_conclusive: bool) -> None:
         """Record a slow measurement. Any postpones the recovery, but only a conclusive one begins a slow period."""
-        self._late_at = now
+        self.late_at = now
         if is_conclusive and not self.is_slow:
             is_relapse = now - self._recovered_at < RELAPSE_SECONDS
             doubled_seconds = min(2 * self._recovery_seconds, RECOVERY_SECONDS_MAX)
@@ -80,7 +82,7 @@ class Hysteresis:
 
     def on_normal(self, now: float) -> None:
         """Record a normal measurement, which ends a slow period if the last slow one is old enough."""
-        if self.is_slow and now - self._late_at >= self._recovery_seconds:
+        if self.is_slow and now - self.late_at >= self._recovery_seconds:
             self.is_slow, self._recovered_at = False, now
 
 
@@ -160,6 +162,10 @@ class Link:
         elif seconds <= self._limit_seconds:
             self._penalty *= _PENALTY_KEPT
             self._hysteresis.on_normal(now)
+
+    def is_troubled(self, now: float) -> bool:
+        """Check whether the link is slow for a present reason, and is not just waiting for its recovery period."""
+        return self._hysteresis.is_slow and now - self._hysteresis.late_at < TROUBLE_SECONDS
 
     def report(self, now: float) -> LinkReport | None:
         """Return the state of the link, or None if no round trip has been measured yet."""

@@ -94,6 +94,15 @@ class Slowness:
         return self._disk.is_slow and self._disk_normal_at < self._judged_at
 
     @property
+    def has_troubled_network(self) -> bool:
+        """Return whether this member is slow because its own links delay its clients now, or did so recently."""
+        if self._own not in self.members:
+            return False
+        now, voters = self._monotonic(), self._consensus.voters - {self._own}
+        troubled = {name for name, link in self._own_links.items() if link.is_troubled(now)}
+        return len(voters - troubled) < self._others_needed(self._own)
+
+    @property
     def should_hand_over(self) -> bool:
         """Return whether this member, as the leader, delays commits that another member would not."""
         # Unlike a disk, a link still counts after it has recovered, because one that flaps may fail again at any time.

@@ -378,8 +378,8 @@ class FleetHost:
         for identifier, since in self._nodes.held.items():
             if since > max(self._started_at + WAKING_SECONDS, machine.monotonic() - WAKING_SECONDS):
                 continue  # on a busy host, some cluster is always waking
-            if self._supervisor.condition(identifier).is_excused:
-                continue
+            if self._supervisor.condition(identifier).is_excused or self._nodes.is_joining(identifier):
+                continue  # The status reports these as conditions of their clusters.
             if not await is_ready(self._store.directory(identifier)) and identifier in self._nodes.held:
                 return False
 

@@ -100,6 +100,13 @@ class LocalNodes:
         lifecycle.on_cloned = self._on_cloned
         lifecycle.streams.save = lambda sender, report: context.control.change(lambda: self._reported(sender, report))
 
+    def is_joining(self, identifier: str) -> bool:
+        """Check whether a node on this host is a new member, which may take long to copy its cluster's data."""
+        record = self._store.get(identifier)
+        placement = self._state.placements.get(record.placement or SYSTEM) if record is not None else None
+        own = [node for node in placement.nodes if node.host == self._links.name] if placement is not None else []
+        return any(node.state == "joining" and node.identifier == identifier for node in own)
+
     def find(self, server_name: str) -> str | None:
         """Return the identifier of the node that other nodes reach under a TLS server name."""
         for identifier in self._identifiers.get(cluster_of(server_name), (SYSTEM,)):

@@ -24,7 +24,7 @@ from deploy.control.fleet.context import HostContext
 from deploy.control.fleet.host_keys import PROXY
 from deploy.control.fleet.links import Unavailable
 from deploy.control.fleet.state import Node
-from deploy.control.service.channel import BUSY_SHARES, Client, Evacuate, NodeLoad
+from deploy.control.service.channel import BUSY_SHARES, Client, Evacuate, NodeLoad, Shed
 from deploy.control.service.clusters import Cluster, cluster_of, peer_endpoint
 from deploy.control.service.proxy_slots import ProxySlots
 from deploy.control.service.supervisor import not_active, stranded
@@ -318,7 +318,7 @@ class Proxy:
         return bool(near) and (routes.is_impaired(node.host) or loads.is_behind(node, near, EVACUATION_SECONDS))
 
     async def _leave_failed_nodes(self) -> None:
-        """End the proxied connections that lead nowhere, and take the sessions off this host's failed nodes."""
+        """End the proxied connections that lead nowhere, and take the sessions off this host's failed or slow nodes."""
         links = self._links
         targets = set(self._targets.values())
         failed = {node for node in targets if node.host not in links.present or self._is_replaced(node)}
@@ -328,6 +328,13 @@ class Proxy:
         for identifier, load in self._loads.by_host[links.name].items():
             if load.client_count and not load.is_ready and (order := self._evacuation(identifier, load)):
                 self._supervisor.send(identifier, order)
+            elif load.client_count and load.has_slow_disk and self._has_quicker_node(identifier):
+                self._supervisor.send(identifier, Shed(load.client_count))
+
+    def _has_quicker_node(self, identifier: str) -> bool:
+        """Check whether a member's region has a working node without a slow disk, for which each commit would wait."""
+        near = [self._loads.of(each) for each in self._nodes(identifier) if each.slot.cluster == identifier]
+        return any(each.is_ready and not each.has_slow_disk for each in near)
 
     def _evacuation(self, identifier: str, load: NodeLoad) -> Evacuate | None:
         """Return what a node that is not ready should do with its sessions, or None if they should stay."""

@@ -9,8 +9,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from typing import NamedTuple
+
+from msgspec.structs import replace
 
 from deploy.control import machine
 from deploy.control.fleet import restoration
@@ -27,6 +29,7 @@ from deploy.control.service.clusters import SYSTEM
 from deploy.control.service.maintenance import scrub_problems
 from deploy.control.service.metering import DISK_COPIES
 from deploy.control.service.named_clusters import NAME_TAG
+from deploy.control.service.wake_file import ScrubNote
 from journal.channel import Kind
 
 WARNINGS = Kind[bool, list[str]]("warnings")
@@ -38,6 +41,7 @@ CUT_OFF = (
     "this host cannot reach a majority of the fleet, so either it is cut off or most hosts are down; ask a host "
     "elsewhere before you change anything"
 )
+NOT_READY = "some nodes on the hosts in the state `unknown` are not ready, and the cause may be on another host"
 ELECTION_SECONDS = 3.0
 """For this long a host that has been ready is asked again before it counts as behind."""
 _LISTED_MAX = 3
@@ -70,11 +74,10 @@ class StatusJudge:
     async def survey(self) -> tuple[list[HostStatus], list[str]]:
         """Ask the system cluster and each connected host. Return all hosts, and a sentence for each problem."""
         state, problems = self._state, list[str]()
-        if self._has_majority:
-            try:
-                await self._control.refresh()
-            except Unavailable as error:
-                problems.append(str(error))
+        try:
+            await self._refresh()
+        except Unavailable as error:
+            problems.append(str(error))
         is_system_down = bool(problems)
 
         ordered = sorted(state.hosts.values(), key=lambda host: (host.region, host.zone, host.name))
@@ -87,19 +90,43 @@ class StatusJudge:
         problems += [problem for each in answers for problem in each.problems]
 
         # The answers may have taken long, so the states are decided together, from one set of presences.
-        # However healthy its host is, a node is not ready without a quorum, or without a good link to its leader.
-        has_failed_cluster = is_system_down or any(map(self._is_unavailable, self._judged_placements()))
-        slow, link_ends = self._slow_hosts() | self._slow_disks(), set().union(*self._bad_links())
+        slow = self._slow_hosts() | self._slow_disks()
         for each in hosts:
-            self._decide_state(each, slow, has_other_cause=has_failed_cluster or each.host.name in link_ends)
+            self._decide_state(each, slow)
         if not self._has_majority:
-            return hosts, self.problems()
+            return _excuse(hosts), self.problems()
+
+        # However healthy its host is, a node is not ready without a quorum, its storage nodes, or good links to them.
+        unready = [each for each in hosts if each.state == "behind"]
+        if is_system_down or len(unready) > 1 or self._has_cause_elsewhere(hosts):
+            problems += [NOT_READY] * bool(unready)
+            hosts = _excuse(hosts)
 
         heard = {each.host.region for each in hosts if each.state not in ("silent", "lost")}
         regions = sorted({host.region for host in ordered} - heard)
         problems += [f"region {each} is unreachable; `boreal cluster list` shows what works" for each in regions]
         problems += [_describe(each) for each in hosts if each.state not in ("up", "full", "slow", "unknown")]
         return hosts, problems + self.problems(names_clusters=True)
+
+    def _has_cause_elsewhere(self, hosts: Sequence[HostStatus]) -> bool:
+        """Check whether something is known that can keep the nodes on a healthy host from being ready."""
+        present = self._links.present
+        for each in [each for each in hosts if each.state != "behind"]:
+            name = each.host.name
+            if each.state not in ("up", "full") or present[name].failing or not present[name].has_space:
+                return True
+        return bool(self._bad_links()) or any(map(self._is_unavailable, self._judged_placements()))
+
+    async def _refresh(self) -> None:
+        """Read the system cluster, unless this host loses the majority first. Raise Unavailable."""
+        refreshing = asyncio.ensure_future(self._control.refresh())
+        try:
+            while self._has_majority and not refreshing.done():
+                await asyncio.wait([refreshing], timeout=ELECTION_SECONDS / 6)
+            if refreshing.done():
+                refreshing.result()
+        finally:
+            refreshing.cancel()
 
     def problems(self, *, names_clusters: bool = False) -> list[str]:
         """Return the problems that follow from the state, the presences and the loads, without asking any host."""
@@ -134,40 +161,42 @@ class StatusJudge:
     async def _ask(self, host: Host) -> _Answer:
         """Return what a host says about itself, with the state `behind` unless it has confirmed that it is ready."""
         links, status = self._links, HostStatus(host, "behind", self._state.node_counts[host.name])
-        problems = []
         try:
-            if full_disk := await links.call(host.name, FULL_DISK, True):
-                problems.append(f"host {host.name}: {full_disk}")
-                status.state = "full"
-            if await self._is_ready(host.name) and not full_disk:
-                status.state = "up"
-            status.warnings = await links.call(host.name, WARNINGS, True)
-            problems += await links.call(host.name, DIFFERENCES, True)
+            is_ready = await self._is_ready(host.name)
+            full_disk, status.warnings, problems, status.scrub = await asyncio.gather(
+                links.call(host.name, FULL_DISK, True),
+                links.call(host.name, WARNINGS, True),
+                links.call(host.name, DIFFERENCES, True),
+                self._scrub(host.name),
+            )
         except Unavailable:
-            status.state = "behind"
-            return _Answer(status, problems, is_missing=True)
+            return _Answer(status, [], is_missing=True)
 
-        with contextlib.suppress(Unavailable):  # release 0.2.0 does not know the request
-            status.scrub = await links.call(host.name, SCRUB, True)
-        problems += [f"host {host.name}: {each}" for each in scrub_problems(status.scrub)]
-        return _Answer(status, problems, is_missing=False)
+        if full_disk or is_ready:
+            status.state = "full" if full_disk else "up"
+        own_problems = filter(None, [full_disk, *scrub_problems(status.scrub)])
+        return _Answer(status, [f"host {host.name}: {each}" for each in own_problems] + problems, is_missing=False)
+
+    async def _scrub(self, name: str) -> dict[str, ScrubNote]:
+        try:
+            return await self._links.call(name, SCRUB, True)
+        except Unavailable:  # Release 0.2.0 does not know the request.
+            return {}
 
     async def _is_ready(self, name: str) -> bool:
-        """Ask whether all nodes of a host are ready. Raise Unavailable."""
+        """Ask whether all nodes of a host are ready, and keep asking for as long as an election takes."""
         links, deadline = self._links, machine.monotonic() + ELECTION_SECONDS
-        while not await links.call(name, IS_READY, True):
-            # No node is ready during an election, which is not its host's fault.
+        while True:
+            # A host also fails to answer while it loses a third host, with which it compares its members.
+            with contextlib.suppress(Unavailable):
+                if await links.call(name, IS_READY, True):
+                    return True
             if machine.monotonic() > deadline or name not in links.present or not links.present[name].has_been_ready:
                 return False
             await asyncio.sleep(ELECTION_SECONDS / 6)
-        return True
 
-    def _decide_state(self, status: HostStatus, slow: Collection[str], *, has_other_cause: bool) -> None:
-        """Correct the state from `_ask` by what the other hosts know.
-
-        Args:
-            has_other_cause: A problem that the status reports anyway can keep this host's nodes from being ready.
-        """
+    def _decide_state(self, status: HostStatus, slow: Collection[str]) -> None:
+        """Correct the state from `_ask` by what the other hosts know."""
         name, present = status.host.name, self._links.present
         if (presence := present.get(name)) is None:
             # This host's own failure to reach one proves nothing about it.
@@ -181,8 +210,6 @@ class StatusJudge:
             status.state = "starting"
         elif name in slow:
             status.state = "slow"
-        elif status.state == "behind" and has_other_cause:
-            status.state = "unknown"
         elif status.state == "up" and (not presence.has_space or status.node_count >= status.host.nodes_max):
             status.state = "full"
 
@@ -204,7 +231,10 @@ class StatusJudge:
         return set(map(frozenset, pairs + [(name, other) for name in started for other in heard - present[name].hears]))
 
     def _slow_hosts(self) -> set[str]:
-        """Return the hosts whose links to all other regions, or in a single region to all hosts, are slow."""
+        """Return the hosts whose links to all other regions, or in a single region to all hosts, are slow.
+
+        Pings show a lasting delay, even while all clusters sleep. Only running members notice loss and flapping.
+        """
         hosts, present = self._state.hosts, self._links.present
         known = [host for name, host in hosts.items() if name in present]
         poor = {frozenset((name, other)) for name, each in present.items() for other in each.poor_links}
@@ -213,8 +243,10 @@ class StatusJudge:
             far = [it for it in known if it.region != host.region] or [it for it in known if it != host]
             return len(far) > 1 and all(frozenset((host.name, each.name)) in poor for each in far)
 
-        # If that holds for most hosts, no majority is left that could say whose fault it is.
         slow = {host.name for host in known if is_slow(host)}
+        slow |= {name for name, of in self._loads.by_host.items() if any(it.has_slow_network for it in of.values())}
+
+        # If that holds for most hosts, no majority is left that could say whose fault it is.
         return slow if 2 * len(slow) < len(known) else set()
 
     def _network_problems(self) -> list[str]:
@@ -296,6 +328,11 @@ class StatusJudge:
     def _label(self, key: str) -> str:
         name = key != SYSTEM and self._state.clusters[key].tags.get(NAME_TAG)
         return f"{key} ({name})" if name else key
+
+
+def _excuse(hosts: list[HostStatus]) -> list[HostStatus]:
+    """Take the blame off the hosts whose nodes are not ready."""
+    return [replace(each, state="unknown") if each.state == "behind" else each for each in hosts]
 
 
 def _describe(status: HostStatus) -> str:

@@ -1,4 +1,4 @@
-"""Gives a region's vote to its standby when the voter fails or its host stops.
+"""Gives a region's vote to its standby when the voter fails, has a slow disk, or its host stops.
 
     voter + standby ──promote the standby──▶ two voters ──demote the other──▶ standby + voter
 
@@ -108,7 +108,7 @@ class Takeover:
             # Nothing is due if this node is already its slot's only voter. A standby that votes is in the middle of a
             # takeover, which is finished without further conditions.
             is_interrupted = node.is_standby and node in voters
-            is_due = voters != [node] and (is_interrupted or all(self._must_yield(each, now) for each in others))
+            is_due = voters != [node] and (is_interrupted or all(self._must_yield(each, node, now) for each in others))
             if is_due and placement.key not in self._running and len(self._running) < TAKEOVERS_MAX:
                 self._running.add(placement.key)
                 self._tasks.spawn(self._take(placement, node))
@@ -116,16 +116,20 @@ class Takeover:
     def _is_useless(self, placement: Placement, voter: Node, own: Node) -> bool:
         """Check whether a voter is down, or has no clients while this host's node, which commits more slowly, has."""
         present, load = self._links.present, self._loads.of(voter)
+        if self._loads.of(own).has_slow_disk and load.is_ready:
+            return False
         if voter.host not in present:
             # If only the link between the two hosts has failed, they would take the vote from each other forever.
             far = [present[each.host] for each in placement.nodes if each.slot != own.slot and each.host in present]
             return not any(voter.host in each.hears for each in far)
         return not load.is_ready or (self._loads.of(own).active_count > 0 and not load.active_count)
 
-    def _must_yield(self, voter: Node, now: float) -> bool:
-        """Check whether a voter loses its vote. A host that stops has asked for that, so no time has to pass."""
+    def _must_yield(self, voter: Node, own: Node, now: float) -> bool:
+        """Check whether a voter loses its vote to this host's node."""
+        # No time has to pass for a host that stops, which has asked for that, or for a disk that has been judged slow.
         is_stopping = voter.host in self._links.present and not self._links.is_up(voter.host)
-        return is_stopping or now - self._useless_since.get(voter, now) >= TAKEOVER_SECONDS
+        is_slower = self._loads.of(voter).has_slow_disk and not self._loads.of(own).has_slow_disk
+        return is_stopping or is_slower or now - self._useless_since.get(voter, now) >= TAKEOVER_SECONDS
 
     async def _take(self, placement: Placement, node: Node) -> None:
         """Make a node on this host the only voter of its slot."""

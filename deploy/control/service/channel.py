@@ -194,6 +194,7 @@ class NodeLoad(msgspec.Struct, omit_defaults=True):
         is_archived: Every key can be restored from the archive.
         awaits_base: Its archive has no base snapshot by range, or is getting one.
         has_slow_disk: Its disk is much slower than those of a majority (`journal.raft.slowness`).
+        has_slow_network: Likewise its links to a majority. They may lose packets or keep failing.
     """
 
     busy: Annotated[float, msgspec.Meta(ge=0, le=1)] = 0.0
@@ -210,6 +211,7 @@ class NodeLoad(msgspec.Struct, omit_defaults=True):
     awaits_base: bool = False
     is_stranded: bool = False
     has_slow_disk: bool = False
+    has_slow_network: bool = False
 
 
 class Status(msgspec.Struct, frozen=True):

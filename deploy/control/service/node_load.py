@@ -57,7 +57,8 @@ class LoadMeter:
             load.size_bytes = self._earlier_bytes if (size_bytes := table_bytes(node)) is None else size_bytes
             load.uses_columns = services is not None and services.columns.was_used_within(COLUMNS_SECONDS)
             load.storage = storage_states(journal.placer.overview())
-            load.voters, load.has_slow_disk = node.replica.consensus.voters, node.replica.slowness.has_slow_disk
+            load.voters, slowness = node.replica.consensus.voters, node.replica.slowness
+            load.has_slow_disk, load.has_slow_network = slowness.has_slow_disk, slowness.has_troubled_network
             load.is_current, load.has_tables = node.has_joined, node.config.node.has_all_tables
             if node.archiver is not None:
                 state = node.archiver.state

@@ -37,7 +37,7 @@ NODES = (*map(Node, (1, 2, 3), ("voter", "peer", "witness"), SLOTS), Node(4, "st
         ("heard by others", None, "standby peer"),
         ("region cut off", None, "peer voter standby"),
         ("bad link", None, "standby peer voter"),
-        ("slow disk", None, "standby voter peer"),
+        ("slow disk", 0, "standby voter peer"),
     ],
 )
 def test_decisions(monkeypatch: pytest.MonkeyPatch, situation: str, takeover_seconds: int | None, route: str) -> None:
