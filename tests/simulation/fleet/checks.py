@@ -25,7 +25,7 @@ from tests.simulation.assertions import failed_assertion
 from tests.simulation.fleet import faults, programs
 from tests.simulation.fleet.clients import Client
 from tests.simulation.fleet.fleet import Fleet, Host
-from tests.simulation.fleet.system.kernel import Process, kernel
+from tests.simulation.fleet.system.kernel import Computer, Process, kernel
 from tests.simulation.fleet.trace import trace
 
 LIVENESS_SECONDS = 30.0
@@ -53,6 +53,10 @@ _DISCONNECTING = frozenset({"cut", "flapping", "loss", "delay", "low bandwidth",
 }
 
 
+expected: dict[Computer, tuple[type[BaseException], ...]] = {}
+"""The errors that a scenario provokes on each computer."""
+
+
 def _is_disk_full(error: BaseException | None) -> bool:
     while error is not None and not (isinstance(error, OSError) and error.errno == errno.ENOSPC):
         error = error.__cause__
@@ -61,6 +65,8 @@ def _is_disk_full(error: BaseException | None) -> bool:
 
 def is_explained(process: Process, error: BaseException) -> bool:
     """Check whether a recent fault is a valid reason for a process to end with this very error."""
+    if isinstance(error, expected.get(process.computer, ())):
+        return True
     recent = faults.recent(CAUSE_SECONDS)
     own_kinds = {each.kind for each in recent if process.computer in each.suspects}
     if _is_disk_full(error):
@@ -114,7 +120,9 @@ class LogChecker(logging.Handler):
                     trace.problem(f"a member that is {node.state} believes that it has been removed")
 
 
-def _watch(step: Callable[[], object], seconds: float) -> None:
+def watch(step: Callable[[], object], seconds: float) -> None:
+    """Keep running a step in a thread of its own, with pauses of this length."""
+
     def run() -> None:
         while True:
             time.sleep(seconds)
@@ -123,7 +131,7 @@ def _watch(step: Callable[[], object], seconds: float) -> None:
     threading.Thread(target=run).start()
 
 
-def _has_healthy_majority(fleet: Fleet, client: Client) -> bool:
+def has_healthy_majority(fleet: Fleet, client: Client) -> bool:
     """Check whether the promise of a commit holds for a client now."""
     recent = faults.recent(RECOVERY_SECONDS)
     victims = {computer for each in recent for computer in each.victims}
@@ -140,13 +148,13 @@ def watch_liveness(fleet: Fleet, clients: Sequence[Client]) -> None:
 
     def step() -> None:
         for client in clients:
-            if not _has_healthy_majority(fleet, client):
+            if not has_healthy_majority(fleet, client):
                 excused_at[client] = kernel.now
             elif kernel.now - max(client.waiting_since, excused_at.get(client, 0.0)) > LIVENESS_SECONDS:
                 excused_at[client] = kernel.now
                 trace.problem(f"{client} has had no commit for {LIVENESS_SECONDS:g} s, despite a healthy majority")
 
-    _watch(step, 0.5)
+    watch(step, 0.5)
 
 
 def suffering(client: Client, since: float) -> str:
@@ -196,6 +204,10 @@ def check_status(fleet: Fleet, clients: Sequence[Client], host: Host) -> FleetSt
     if innocent := [each for each in blamed(fleet, status) if not _is_suspect(each)]:
         trace.problem(f"the status at {host} blames the healthy {innocent}: {status.problems}")
 
+    # The fleet no longer knows a host that the operator has given up, although it may hang and keep its clients.
+    known = [each.computer for each in fleet.hosts if each.name in fleet.state.hosts]
+    clients = [each for each in clients if each.server is None or each.server in known]
+
     # A client may still be waiting for a timeout from a fault that is over.
     if not status.problems and any(suffering(each, asked_at) for each in clients):
         time.sleep(TIMEOUT_SECONDS)
@@ -206,4 +218,4 @@ def check_status(fleet: Fleet, clients: Sequence[Client], host: Host) -> FleetSt
 
 def watch_status(fleet: Fleet, clients: Sequence[Client]) -> None:
     """Keep asking random hosts for the status."""
-    _watch(lambda: fleet.serving and check_status(fleet, clients, fleet.any_host()), STATUS_SECONDS)
+    watch(lambda: fleet.serving and check_status(fleet, clients, fleet.any_host()), STATUS_SECONDS)

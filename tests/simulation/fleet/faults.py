@@ -125,6 +125,13 @@ def between_hosts(one: Host, other: Host) -> Path:
     return Path(f"between {one} and {other}", _links(ends[:1], ends[1:]), ends[:1], ends)
 
 
+def around_hosts(fleet: Fleet, hosts: Collection[Host]) -> Path:
+    """Return the links between some hosts and the other hosts. Clients still reach them."""
+    inside = fleet.computers(hosts)
+    outside = [each for each in fleet.computers(fleet.hosts) if each not in inside]
+    return Path(f"around {list(hosts)}", _links(inside, outside), inside, inside)
+
+
 def around_host(host: Host) -> Path:
     """Return all links of a host, including those to clients."""
     own = [host.computer]
@@ -299,10 +306,8 @@ def without_kms(host: Host) -> Iterator[None]:
 
 
 def copy_slowly(seconds_max: float) -> None:
-    """Take the time that a new member needs for the data of a real cluster. Its host is behind meanwhile."""
-    seconds = seconds_max * kernel.chance.random()
-    history.append(Fault("copy", [], [kernel.current.process.computer], kernel.now, kernel.now + seconds))
-    time.sleep(seconds)
+    """Take the time that a new member needs for the data of a real cluster."""
+    time.sleep(seconds_max * kernel.chance.random())
 
 
 @contextlib.contextmanager

@@ -20,6 +20,7 @@ from typing import Any, TypeVar
 from deploy.control.fleet.admission import join
 from deploy.control.fleet.commands import DRAIN, STATUS, TOKEN, FleetStatus, ask
 from deploy.control.fleet.identity import found, read_host
+from deploy.control.fleet.local import needs_token
 from deploy.control.fleet.server import prepare_directory
 from deploy.control.fleet.state import Placement, State
 from deploy.control.service.client import ServiceClient
@@ -103,7 +104,7 @@ class Host:
         self.region, self.directory = settings.region, settings.directory
         self.release, self.name = fleet.release, ""
         self.service: Process | None = None
-        self.is_enabled = self.is_serving = False
+        self.is_enabled = self.is_serving = self._may_rejoin = False
 
     def __repr__(self) -> str:
         return self.computer.name
@@ -113,9 +114,10 @@ class Host:
         """Return the processes of its nodes that are alive."""
         return [each for each in self.computer.processes if isinstance(each, programs.NodeProcess)]
 
-    def start(self) -> None:
-        """Start the service, unless it is running. It joins the fleet first if it is new."""
+    def start(self, *, may_rejoin: bool = False) -> None:
+        """Start the service, unless it is running. It first joins the fleet if it is new, or removed and may rejoin."""
         self.is_enabled = True
+        self._may_rejoin |= may_rejoin
         if self.computer.is_powered and (self.service is None or self.service.status is not None):
             self.service = Process(self.computer, "serve", self._serve)
             self.service.on_exit[self] = self._on_exit
@@ -125,14 +127,16 @@ class Host:
             self.is_serving = True
             trace(f"serves as {self.name}")
 
+        self.directory.parent.mkdir(exist_ok=True)
         prepare_directory(self.settings)
-        if not self.settings.fleet_key_file.exists():
+        directories = [each.directory for each in self.fleet.hosts]
+        if not self.settings.fleet_key_file.exists() or (self._may_rejoin and needs_token(self.settings, directories)):
             self._join()
         self.name = read_host(self.directory).name
         return programs.serve(self.settings, self.release, announce)
 
     def _join(self) -> None:
-        if self is self.fleet.hosts[0]:
+        if self is self.fleet.hosts[0] and not self.name:
             asyncio.run(found(self.settings))
         else:
             until(lambda: self.fleet.serving, 600.0)
@@ -227,7 +231,7 @@ class Fleet:
         number = len(self.hosts) + len(self.retired) + 1
         computer = self._add_computer(f"host{number}", f"10.0.0.{number}", region)
         settings = ServiceSettings(
-            data_directory=str(scratch[0] / computer.name),
+            data_directory=str(scratch[0] / computer.name / "service"),
             region=region,
             pg_host="0.0.0.0",
             fleet_host=computer.address,

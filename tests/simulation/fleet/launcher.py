@@ -187,11 +187,13 @@ def _run(order: Order, directory: Path) -> Result:
     kernel.on_crash = checks.on_crash
 
     module, _, name = order.scenario.partition(":")
-    scenario, values = inspect.unwrap(getattr(importlib.import_module(module), name)), []
+    values = []
     operator = network.computers["10.9.0.9"] = Computer("laptop", "10.9.0.9", "")
 
     def run_scenario() -> None:
-        if order.mutant:  # Its imports may need the simulated system, and so a thread.
+        # Imports may need the simulated system, and so a thread.
+        scenario = inspect.unwrap(getattr(importlib.import_module(module), name))
+        if order.mutant:
             mutants.install(order.mutant)
         values.append(scenario(**order.arguments))
 

@@ -21,7 +21,7 @@ from deploy.control.fleet.commands import ROTATION_STAGE
 from deploy.control.fleet.state import Node, Placement
 from journal.errors import BorealError
 from tests.simulation.fleet import faults
-from tests.simulation.fleet.checks import BLAME_SECONDS, CAUSE_SECONDS, _has_healthy_majority, _watch
+from tests.simulation.fleet.checks import BLAME_SECONDS, CAUSE_SECONDS, has_healthy_majority, watch
 from tests.simulation.fleet.clients import Client
 from tests.simulation.fleet.fleet import Fleet, Host
 from tests.simulation.fleet.system.kernel import kernel
@@ -31,6 +31,8 @@ CALM_SECONDS_MAX = 8.0
 REFUSED_SECONDS_MAX = 8.0
 COMMAND_SECONDS = 1.0
 MOVE_SECONDS = 0.25
+NOTICE_SECONDS = 3.0
+"""How long the fleet may take to notice the end of a fault."""
 REPORT_SECONDS_MAX = 5.0
 """How old the size in a description can be."""
 
@@ -66,7 +68,7 @@ def watch_descriptions(fleet: Fleet, name: str) -> None:
         if kernel.chance.random() < 0.3:
             answered(host, partial(host.ask, ROTATION_STAGE, True))
 
-    _watch(step, COMMAND_SECONDS)
+    watch(step, COMMAND_SECONDS)
 
 
 def _is_calm(seconds: float) -> bool:
@@ -83,13 +85,13 @@ def watch_waits(fleet: Fleet, clients: Sequence[Client]) -> None:
             if seconds > CALM_SECONDS_MAX and _is_calm(seconds + BLAME_SECONDS):
                 trace.problem(f"{client} has had no commit for {seconds:.0f} s, although nothing is wrong")
 
-            if not _has_healthy_majority(fleet, client):
+            if not has_healthy_majority(fleet, client):
                 excused_at[client] = kernel.now
             since = max(client.refused_since, excused_at.get(client, 0.0))
             if kernel.now - since > REFUSED_SECONDS_MAX and client.errors[-1][0] > since + REFUSED_SECONDS_MAX:
                 trace.problem(f"{client} is kept on a connection that gives it only errors: {client.errors[-1][1]}")
 
-    _watch(step, 0.5)
+    watch(step, 0.5)
 
 
 def watch_errors() -> None:
@@ -109,18 +111,18 @@ def watch_errors() -> None:
 def watch_moves(fleet: Fleet) -> None:
     """Keep checking that the fleet has a reason for each member that it gives up. Each move copies a whole cluster."""
     earlier: dict[str, Placement] = {}
+    added_at: dict[tuple[str, int], float] = {}
 
     def has_reason(node: Node, placement: Placement) -> bool:
         own = fleet.host_named(node.host).computer
         others = {fleet.host_named(each.host).computer for each in placement.nodes}
-        for fault in faults.recent(BLAME_SECONDS):
+
+        # What had ended before the fleet chose a host is no reason to leave it again.
+        age_seconds = kernel.now - added_at.get((placement.journal, node.number), 0.0)
+        for fault in faults.recent(min(age_seconds + NOTICE_SECONDS, BLAME_SECONDS)):
             # A host that returns or is no longer drained keeps its member, and a new host may be a better place.
             may_end = (fault.victims or fault.kind == "drain") and not others.isdisjoint(fault.suspects)
-            if (
-                (own in fault.suspects and fault.kind not in ("copy", "overload"))
-                or may_end
-                or fault.kind == "new host"
-            ):
+            if (own in fault.suspects and fault.kind != "overload") or may_end or fault.kind == "new host":
                 return True
         return False
 
@@ -128,9 +130,11 @@ def watch_moves(fleet: Fleet) -> None:
         for placement in fleet.state.placements.values():
             old = earlier.get(placement.journal, placement)
             earlier[placement.journal] = placement
+            for node in placement.nodes:
+                added_at.setdefault((placement.journal, node.number), kernel.now)
             staying = {each.number for each in placement.nodes if each.state != "leaving"}
             for node in old.nodes if staying else ():
                 if node.state != "leaving" and node.number not in staying and not has_reason(node, old):
                     trace.problem(f"{placement.key} gives up {node.name} on the healthy {fleet.host_named(node.host)}")
 
-    _watch(step, MOVE_SECONDS)
+    watch(step, MOVE_SECONDS)

@@ -99,7 +99,7 @@ class Plan:
         """Return the plan for the kernel's seed."""
         regions = chance.choice(SHAPES)
         # Ranges need two zones in a region, and cost twice as much in two regions.
-        is_large = regions != REGIONS and chance.random() < (0.2 if OHIO in regions else 0.4)
+        is_large = regions != REGIONS and chance.random() < (0.2 if OHIO in regions else 0.55)
         settings = {
             "idle_seconds": IDLE_SECONDS,
             "host_lost_seconds": chance.choice((15, 15, 600)),
@@ -121,9 +121,9 @@ class Plan:
             fault_pause_seconds=chance.choice((2, 8)),
             striker_count=chance.choice((0, 0, 1, 1, 2, 3)),
             changes=_some(CHANGES, 0, 2),
-            activities=_some(list(ACTIVITIES), 3, 4),
+            activities=_some(list(ACTIVITIES), 4, 6),
             hiccup_seconds=chance.choice((0.01, 0.05, 0.2)),
-            copy_seconds_max=chance.choice((0, 15)),
+            copy_seconds_max=chance.choice((0, 15, 15)),
             sale_share=chance.choice((0.0, 0.2)),
             bucket_seconds=chance.choice((0.01, 0.5, 0.5)),
         )

@@ -7,15 +7,18 @@ virtual. `outages.measure` also checks the rows, the liveness and the honesty of
 from __future__ import annotations
 
 import time
+from functools import partial
 
 import psycopg
 import pytest
 
 from deploy.control.fleet.status import CUT_OFF
-from tests.simulation.fleet import faults, outages
+from frontend.http.connections import ADDRESS_COUNT_MAX
+from tests.simulation.fleet import checks, faults, operations, outages
 from tests.simulation.fleet.clients import Client, open_shop, query
 from tests.simulation.fleet.fleet import EAST, OHIO, REGIONS, WEST, Fleet
 from tests.simulation.fleet.launcher import simulated
+from tests.simulation.fleet.operator_checks import answered
 from tests.simulation.fleet.system.kernel import kernel
 from tests.simulation.fleet.trace import trace
 
@@ -23,8 +26,8 @@ pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 
 GAP_SECONDS_MAX = 3.0
 SILENT_GAP_SECONDS_MAX = 10.0
-NARROW_GAP_SECONDS_MAX = 10.0
-"""Low bandwidth at the leader misses the aim of 3 s."""
+MISSED_AIMS = {"region has 8 kB/s": 10.0, "region 1 s slower": 3.5}
+"""The bounds for faults of the leader's region that miss the aim. A handover takes three of its round trips."""
 SLOW_SECONDS_MAX = 15.0
 IN_CI = {("one link cut", "leader"), ("region slower by 0.4, 0.8 and 1.5 s", "leader")}
 
@@ -41,7 +44,7 @@ IN_CI = {("one link cut", "leader"), ("region slower by 0.4, 0.8 and 1.5 s", "le
 def test_a_fault_costs_little(kind: str, role: str) -> None:
     for figures in outages.measure(kind, role):
         if not figures.is_struck:
-            assert figures.gap_seconds <= (NARROW_GAP_SECONDS_MAX if "kB/s" in kind else GAP_SECONDS_MAX)
+            assert figures.gap_seconds <= MISSED_AIMS.get(kind, GAP_SECONDS_MAX)
         elif kind.startswith(("one link", "host")):  # Its region still has a way to the majority.
             assert figures.gap_seconds <= SILENT_GAP_SECONDS_MAX
 
@@ -59,9 +62,11 @@ def test_a_region_that_is_cut_off_blames_no_other() -> None:
     [inside], [outside] = fleet.hosts_in(EAST), fleet.hosts_in(OHIO)
 
     with faults.cut(faults.around_region(fleet, EAST)):
-        time.sleep(10)
+        began_at = kernel.now
         status = inside.status()
+        assert kernel.now - began_at < 7
         assert status.problems == [CUT_OFF]
+        time.sleep(4)
         assert {each.state for each in status.hosts if each.host.region != EAST} == {"unknown"}
         assert {each.host.region: each.state for each in outside.status().hosts} == {
             EAST: "silent",
@@ -72,6 +77,71 @@ def test_a_region_that_is_cut_off_blames_no_other() -> None:
         with pytest.raises(psycopg.OperationalError, match="quorum|majority"):
             query(east.computer, east.url, "SELECT 1")
     fleet.settle(20)
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("fault", ["flapping", "lossy"])
+@simulated
+def test_the_status_names_a_region_whose_links_keep_failing(fault: str) -> None:
+    fleet = Fleet(*REGIONS)
+    open_shop(fleet)
+    fleet.settle()
+    time.sleep(10)
+    [inside], [outside] = fleet.hosts_in(OHIO), fleet.hosts_in(EAST)
+
+    with getattr(faults, fault)(faults.around_region(fleet, OHIO)):
+        time.sleep(15)
+        for _ in range(10):
+            status = outside.status()
+            assert status.problems
+            assert set(checks.blamed(fleet, status)) <= {inside}
+            time.sleep(1.3)
+    fleet.settle(20)
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("extra_seconds", [0.0, 0.3, 0.6, 0.9])
+@simulated
+def test_a_region_that_recovers_from_a_delay_takes_no_detour(extra_seconds: float) -> None:
+    fleet = Fleet(*REGIONS)
+    with faults.delayed(faults.around_region(fleet, EAST), 1.0):
+        time.sleep(15 + extra_seconds)
+    time.sleep(10)
+    assert not [line for line in trace.lines if "pass through" in line]
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("regions", [(EAST,) * 3, REGIONS + REGIONS[:1]], ids=["one region", "standby"])
+@simulated
+def test_sessions_leave_a_slow_disk(regions: tuple[str, ...]) -> None:
+    fleet = Fleet(*regions)
+    identifier, (client, *_) = open_shop(fleet)
+    fleet.settle()
+    time.sleep(5)
+    members = [fleet.host_named(node.host) for node in fleet.placement(identifier).voters]
+    host = next((each for each in members if each.computer is client.server), fleet.voters(identifier)[EAST])
+
+    with faults.slow_disk(host):
+        time.sleep(SLOW_SECONDS_MAX + 5)
+        assert max(each.ended_at - each.wanted_at for each in client.commits[-10:]) < 0.3
+    assert not client.errors
+
+
+@pytest.mark.release
+@simulated
+def test_each_call_is_answered_while_the_audit_log_is_slow() -> None:
+    fleet = Fleet(*[EAST] * 3)
+    fleet.create("shop")
+    host, answers = fleet.hosts[0], []
+    arn = host.call("GetNamedCluster", name="shop")["regions"][0]["arn"]
+
+    def tag(number: int) -> None:
+        time.sleep(0.2 * number)
+        answers.append(answered(host, partial(host.call, "TagResource", resourceArn=arn, tags={str(number): ""})))
+
+    with faults.slow_disk(host, 1.0):
+        operations.together(partial(tag, number) for number in range(30))
+    assert sum(each is not None for each in answers) > ADDRESS_COUNT_MAX / 2
 
 
 @pytest.mark.timeout(7200)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import json
 import os
 import re
@@ -33,7 +32,7 @@ from journal.configuration import Peer
 from journal.runtime.host import real_environment
 from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Fleet, boreal, until
 from tests.deploy.control.service.aws import QUICKLY, cluster_command, denying, fetch, refused
-from tests.wan import DISTANT_WAN, SMALL_WAN
+from tests.wan import SMALL_WAN
 
 pytestmark = [pytest.mark.xdist_group("fleet"), pytest.mark.timeout(600)]
 INVALID = "ValidationException"
@@ -109,28 +108,6 @@ def test_a_pair_is_created_used_and_deleted(fleet: Fleet) -> None:
 
 
 @pytest.mark.release
-def test_locks_reach_the_other_region_from_the_first_statement_after_sleep(fleet: Fleet) -> None:
-    first, second = fleet.pair()
-    fleet.run(0, first, "CREATE TABLE t AS SELECT 1 AS id")
-    fleet.run(0, first, "ALTER ROLE CURRENT_USER SET boreal.cross_region_locks = always")
-    write = "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = 50; UPDATE t SET id = id + 1"
-    for holding, waiting in [((0, first), (1, second)), ((1, second), (0, first))] * 2:
-        fleet.sleep()
-        with fleet.connect(*holding) as holder:
-            holder.execute(write)
-            with fleet.connect(*waiting) as waiter, pytest.raises(psycopg.errors.LockNotAvailable):
-                waiter.execute(write)
-    fleet.sleep()
-    fleet.stop(1)  # so that the holder's node wakes with only the witness
-    with fleet.connect(0, first) as holder:
-        holder.execute(write.replace("= 50", "= 0"))
-        fleet.start(1)
-        fleet.settle()
-        with fleet.connect(1, second) as waiter, pytest.raises(psycopg.errors.LockNotAvailable):
-            waiter.execute(write)
-
-
-@pytest.mark.release
 def test_a_cluster_that_wakes_plans_its_recent_statements(fleet: Fleet) -> None:
     cluster, _ = fleet.pair()
     fleet.run(0, cluster, "CREATE TABLE t (id int PRIMARY KEY, v int)")
@@ -174,25 +151,6 @@ def test_injected_faults_reach_nodes_proxies_and_hosts(fleet: Fleet) -> None:
     until(lambda: f"host {fleet.name(2)} is silent" in fleet.status().problems)
     fleet.faults.heal()
     fleet.settle()
-
-
-@pytest.mark.release
-def test_a_region_that_is_cut_off_refuses_logins_by_endpoint(fleet: Fleet) -> None:
-    first, _ = fleet.pair()
-    fleet.run(0, first, "CREATE TABLE t (id int)")
-
-    def is_refused() -> bool:
-        try:
-            fleet.connect(0, first).close()
-        except psycopg.OperationalError as error:
-            return "cannot reach a quorum" in str(error)
-        return False
-
-    fleet.faults.partition([0])
-    until(is_refused)
-    fleet.faults.heal()
-    fleet.settle()
-    assert fleet.run(0, first, "TABLE t") == []
 
 
 def test_a_proxied_session_outlives_the_restart_of_its_regions_only_node(fleet: Fleet) -> None:
@@ -411,54 +369,3 @@ def test_a_member_has_no_credentials_for_hosts_or_other_clusters(fleet: Fleet) -
     for names in (("fleet", "host"), (system, f"{system}-1")):
         with pytest.raises((ConnectionResetError, ssl.SSLError)):  # a refused hello would be ConnectionRefusedError
             asyncio.run(connect(*names))
-
-
-def _request_clones(fleet: Fleet, clients: list[Any]) -> list[dict[str, Any]]:
-    """Request a clone of a new pair. Only the second names its peer and has deletion protection."""
-    sources, clones = fleet.pair(), list[dict[str, Any]]()
-    fleet.run(0, sources[0], "CREATE TABLE t AS SELECT 1")
-    target = {"timestamp": time.time()}
-    for dsql, source in zip(clients, sources, strict=True):
-        clones.append(
-            dsql.create_cluster(
-                source={"pointInTime": {"sourceClusterIdentifier": source["identifier"], "target": target}},
-                multiRegionProperties={"witnessRegion": WEST, "clusters": [each["arn"] for each in clones]},
-                deletionProtectionEnabled=bool(clones),
-            )
-        )
-    return clones
-
-
-@pytest.mark.release
-@pytest.mark.parametrize("is_named_by_user", [False, True])
-def test_every_host_takes_the_clients_of_a_clone_once_one_reports_it_active(
-    fleet: Fleet, is_named_by_user: bool
-) -> None:
-    clients = [fleet.client(EAST), fleet.client(OHIO)]
-    clones = _request_clones(fleet, clients)
-    token = clients[1].generate_db_connect_admin_auth_token(clones[1]["endpoint"])
-    addresses, user = fleet.services[2].addresses, f"admin.{clones[1]['identifier']}"
-    by_user = partial(psycopg.connect, host=addresses.pg_address, port=addresses.pg_port, user=user, dbname="postgres")
-    fleet.faults.set_wan(SMALL_WAN | {pair: delay for pair, delay in DISTANT_WAN.items() if 2 in pair})
-    try:
-        peers = {"clusters": [clones[1]["arn"]]}
-        clients[0].update_cluster(identifier=clones[0]["identifier"], multiRegionProperties=peers)
-        while clients[1].get_cluster(identifier=clones[1]["identifier"])["status"] == "CREATING":
-            time.sleep(0.01)
-        with by_user(password=token) if is_named_by_user else fleet.services[2].connect(clones[1], token) as connection:
-            assert connection.execute("TABLE t").fetchall() == [(1,)]
-    finally:
-        fleet.faults.set_wan(SMALL_WAN)
-
-
-@pytest.mark.release
-def test_a_clone_of_a_pair_respects_each_deletion_protection(fleet: Fleet) -> None:
-    clients = [fleet.client(EAST), fleet.client(OHIO)]
-    clones = _request_clones(fleet, clients)
-    clients[0].update_cluster(
-        identifier=clones[0]["identifier"], multiRegionProperties={"clusters": [clones[1]["arn"]]}
-    )
-    with contextlib.suppress(clients[0].exceptions.ValidationException):  # unless the clone has already finished
-        clients[0].delete_cluster(identifier=clones[0]["identifier"])
-    clients[1].get_waiter("cluster_active").wait(identifier=clones[1]["identifier"], WaiterConfig=QUICKLY)
-    assert fleet.run(1, clones[1], "TABLE t") == [(1,)]

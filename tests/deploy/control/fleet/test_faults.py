@@ -1,17 +1,13 @@
-"""A fleet loses hosts, and repairs itself."""
+"""Faults of a fleet that need real processes or the launcher. `tests/simulation/fleet` has the others."""
 
 from __future__ import annotations
 
 import contextlib
-import itertools
 import os
-import random
 import shutil
 import signal
 import socket
-import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import psycopg
@@ -38,95 +34,6 @@ def test_a_node_that_its_clients_crash_is_no_problem_of_its_host(tmp_path: Path)
             if any("keep crashing" in text for host in status.hosts for text in host.warnings):
                 break
         assert not [each for each in status.problems if cluster["identifier"] in each]
-
-
-def test_a_cluster_wakes_without_any_one_region(tmp_path: Path) -> None:
-    with Fleet(tmp_path, EAST, OHIO, WEST, idle_seconds=0.3, host_lost_seconds=1, idle_status_seconds=1) as fleet:
-        pair = fleet.pair()
-        fleet.run(0, pair[0], "CREATE TABLE t (id int PRIMARY KEY)")
-        for down, up in ((0, 1), (1, 0), (2, 1)):
-            fleet.sleep()
-            fleet.kill(down)
-            fleet.run(up, pair[up], f"INSERT INTO t VALUES ({down})")
-            fleet.client().tag_resource(resourceArn=pair[0]["arn"], tags={str(down): ""})
-            assert any("repairs are paused" in each for each in fleet.status().problems)
-            fleet.sleep()
-            fleet.start(down)
-            # Without a client, the returned member gets the commit that it has missed.
-            until(lambda: not any(tmp_path.glob(f"*/*/clusters/{'?' * 26}/peers-lag")))
-            fleet.settle()
-        with fleet.frozen(1):
-            assert fleet.run(0, pair[0], "SELECT count(*) FROM t") == [(3,)]
-        until(lambda: fleet.client().get_cluster(identifier=pair[0]["identifier"])["status"] == "IDLE")
-
-
-def test_a_member_that_restarts_with_its_host_wakes_the_others(tmp_path: Path) -> None:
-    with Fleet(tmp_path, *[EAST] * 4, idle_seconds=1) as fleet:
-        cluster = fleet.client().create_cluster()
-        [number] = fleet.hosts_of(cluster["identifier"]) - fleet.hosts_of("system")  # nothing else runs there
-        with contextlib.closing(fleet.connect(number, cluster)) as connection:
-            connection.execute("BEGIN")
-            fleet.kill(number)
-        fleet.sleep()
-        fleet.start(number)
-        with fleet.connect(number, cluster) as connection:
-            connection.execute("CREATE TABLE t ()")
-
-
-def test_lost_and_drained_hosts_are_replaced_under_writes(tmp_path: Path) -> None:
-    with Fleet(tmp_path, *[EAST] * 4, idle_seconds=1, host_lost_seconds=3) as fleet, ThreadPoolExecutor() as threads:
-        busy, sleeping, unused = clusters = [fleet.client().create_cluster() for _ in range(3)]
-        for each in (busy, sleeping):
-            fleet.run(0, each, "CREATE TABLE t AS SELECT 0 AS id")
-        acknowledged, done = [0], threading.Event()
-        token = fleet.client().generate_db_connect_admin_auth_token(busy["endpoint"])
-
-        def write() -> None:
-            for number in itertools.takewhile(lambda _: not done.wait(0.1), itertools.count(1)):
-                try:
-                    with random.choice(list(fleet.services.values())).connect(busy, token) as connection:
-                        connection.execute("INSERT INTO t VALUES (%s)", [number])
-                        acknowledged.append(number)
-                except psycopg.OperationalError:
-                    continue
-
-        writing = threads.submit(write)
-        try:
-            for number in range(4):  # in the end no founder is left, of any cluster or of the system cluster
-                if number == 2:
-                    boreal("fleet", "drain", fleet.name(number), "--data", fleet.data(0))
-                    fleet.settle()
-                    until(lambda: not any((fleet.data(2) / "clusters").iterdir()))
-                fleet.destroy(number)
-                fleet.settle()
-                assert all(fleet.hosts_of(each["identifier"]) == set(fleet.services) for each in clusters)
-                fleet.start(number)
-        finally:
-            done.set()
-        writing.result()
-        assert len(acknowledged) > 10
-        for number in range(4):
-            assert {row[0] for row in fleet.run(number, busy, "TABLE t")} >= set(acknowledged)
-            assert fleet.run(number, sleeping, "TABLE t") == fleet.run(number, unused, "SELECT 0")
-
-
-def test_a_repair_survives_crashes_at_any_step(tmp_path: Path) -> None:
-    with Fleet(tmp_path, *[EAST] * 4, idle_seconds=1) as fleet:
-        clusters = [fleet.client().create_cluster() for _ in range(4)]
-        for each in clusters:
-            fleet.run(0, each, "CREATE TABLE t AS SELECT generate_series(1, 5000)")
-        for drained in range(4):
-            drain = ("fleet", "drain", fleet.name(drained), "--data", fleet.data(0))
-            boreal(*drain)
-            for _ in range(2):
-                time.sleep(random.uniform(0, 2))
-                fleet.kill(*(victims := random.sample(range(4), random.choice([1, 2, 4]))))
-                fleet.start(*victims)
-            fleet.settle()
-            for each in clusters:
-                assert fleet.hosts_of(each["identifier"]) == {0, 1, 2, 3} - {drained}
-                assert fleet.run(drained, each, "SELECT count(*) FROM t") == [(5000,)]
-            boreal(*drain, "--cancel")
 
 
 def test_clusters_outlive_the_system_cluster(tmp_path: Path) -> None:
@@ -183,25 +90,6 @@ def test_a_plain_service_joins_and_its_clones_are_replicated(tmp_path: Path) -> 
             assert fleet.run(2, each, "SELECT count(*) FROM t") == [(20000,)]
 
 
-@pytest.mark.parametrize("pattern", ["data/journal/identity", "cluster.json"])
-def test_a_damaged_steward_is_replaced(tmp_path: Path, pattern: str) -> None:
-    with Fleet(tmp_path, EAST, OHIO, WEST, EAST, idle_seconds=0.3, host_lost_seconds=30) as fleet:
-        first, second = fleet.pair()
-        fleet.run(1, second, "CREATE TABLE t AS SELECT 1")
-        fleet.settle()
-        fleet.sleep()
-        damaged = fleet.voter_of(first)
-        fleet.stop(damaged)
-        (fleet.data(damaged) / "clusters" / first["identifier"] / pattern).write_bytes(b"damage")
-        (fleet.data(damaged) / "clusters" / first["identifier"] / "data/journal/checkpoint").unlink()  # its copy
-        fleet.start(damaged)
-        until(lambda: fleet.run(1, second, "TABLE t") and "member(s) on host" in str(fleet.status().problems))
-        fleet.settle()
-        assert fleet.voter_of(first) == 3 - damaged
-        assert 1 not in [node.number for node in fleet.placement_of(1, first).nodes]
-        assert fleet.run(damaged, first, "TABLE t") == [(1,)]
-
-
 def test_a_sleeping_cluster_delivers_its_webhook_without_the_host_in_charge(tmp_path: Path) -> None:
     with (
         Fleet(tmp_path, *[EAST] * 3, idle_seconds=0.3, webhook_destinations_allowed=["127.0.0.1"]) as fleet,
@@ -255,52 +143,6 @@ def test_members_agree_on_commits_although_their_hosts_have_other_settings(tmp_p
         assert [fleet.run(number, cluster, "TABLE t") for number in range(3)] == [[(1,)]] * 3
 
 
-def test_slow_clones_do_not_delay_repairs(tmp_path: Path) -> None:
-    with Fleet(tmp_path, *[EAST] * 4) as fleet:
-        source = fleet.client().create_cluster()
-        fleet.run(0, source, "CREATE TABLE t AS SELECT 1")
-        (steward, _), (drained, _), _ = fleet.nodes_of(source)
-        with fleet.branches_blocked(steward, source):
-            for _ in range(30):  # the order of the turns is arbitrary
-                fleet.branch(source)
-            fleet.drain(fleet.name(drained))
-            until(lambda: drained not in fleet.hosts_of(source["identifier"]))
-
-
-def test_a_drained_host_stays_drained_when_another_restarts(tmp_path: Path) -> None:
-    with Fleet(tmp_path, *[EAST] * 5) as fleet:
-        drained, other = set(fleet.services) - fleet.hosts_of("system")
-        fleet.drain(fleet.name(drained))
-        for _ in range(3):
-            fleet.stop(other)
-            fleet.start(other)
-            fleet.settle()
-            assert [each.host.name for each in fleet.status().hosts if each.host.is_draining] == [fleet.name(drained)]
-
-
-def test_a_clone_that_loses_its_second_member_fails_and_releases_its_hosts(tmp_path: Path) -> None:
-    with Fleet(tmp_path, *[EAST] * 4) as fleet:
-        source = fleet.client().create_cluster()
-        fleet.run(0, source, "CREATE TABLE t AS SELECT 1")
-        founder = fleet.nodes_of(source)[0][0]
-        with fleet.branches_blocked(founder, source):
-            clone = fleet.branch(source)
-            obstacles = {number: fleet.data(number) / "clusters" / clone["identifier"] for number in fleet.services}
-            for number in obstacles.keys() - {founder}:
-                obstacles[number].touch()
-        until(lambda: len(fleet.nodes_of(clone)) == 3)
-        _, (second, _), (third, _) = fleet.nodes_of(clone)
-        obstacles[second].unlink()
-        until(lambda: (second, "member") in fleet.nodes_of(clone))
-        name = fleet.name(second)
-        fleet.destroy(second)
-        obstacles[third].unlink()
-        fleet.drain(name)
-        until(lambda: fleet.client().get_cluster(identifier=clone["identifier"])["status"] == "FAILED")
-        fleet.settle()
-        until(lambda: not obstacles[founder].exists())
-
-
 def test_a_deletion_reaches_a_host_that_crashed_during_the_adoption(tmp_path: Path) -> None:
     with Service(tmp_path / "1") as plain:
         cluster = plain.client().create_cluster(deletionProtectionEnabled=False)
@@ -317,37 +159,3 @@ def test_a_deletion_reaches_a_host_that_crashed_during_the_adoption(tmp_path: Pa
         with pytest.raises(psycopg.OperationalError, match="does not exist"):
             fleet.connect(1, cluster, key=plain.key)
         until(lambda: not record.parent.exists())
-
-
-def test_a_clone_is_not_made_from_a_damaged_member(tmp_path: Path) -> None:
-    with Fleet(tmp_path, *[EAST] * 3, idle_seconds=0.3, host_lost_seconds=3600) as fleet:
-        source = fleet.client().create_cluster()
-        fleet.run(0, source, "CREATE TABLE t AS SELECT 1")
-        (damaged, _), (other, _), _ = fleet.nodes_of(source)
-        fleet.sleep()
-        (path := fleet.data(damaged) / "clusters" / source["identifier"] / "data/journal/identity").unlink()
-        path.mkdir()  # A member with a corrupt file could be replaced before the clone begins.
-        until(lambda: fleet.run(other, source, "TABLE t") and "member(s) on host" in str(fleet.status().problems))
-        clone = fleet.branch(source)
-        assert fleet.nodes_of(clone)[0][0] != damaged
-        fleet.client().get_waiter("cluster_active").wait(identifier=clone["identifier"], WaiterConfig=QUICKLY)
-        assert fleet.run(damaged, clone, "TABLE t") == [(1,)]
-
-
-def test_the_sessions_of_a_replaced_member_hold_nothing(tmp_path: Path) -> None:
-    with Fleet(tmp_path, *[EAST] * 4, profile="postgres") as fleet:
-        cluster = fleet.client().create_cluster()
-        lost, *others = fleet.hosts_of(cluster["identifier"])
-        fleet.run(lost, cluster, "CREATE DATABASE other")
-        name, slots = fleet.name(lost), "SELECT slot_name FROM pg_replication_slots"
-        with contextlib.ExitStack() as closing:
-            for number, database in ((lost, "other"), (others[0], "postgres"), (others[1], "postgres")):
-                session = closing.enter_context(fleet.services[number].connect(cluster, database=database))
-                session.execute("SELECT pg_create_logical_replication_slot(%s, 'pgoutput', true)", [f"s{number}"])
-            time.sleep(2)  # a node records its databases once a second
-            closing.enter_context(fleet.frozen(lost))  # the members of a killed service would stop cleanly
-            fleet.drain(name)
-            fleet.settle()
-            until(lambda: (f"s{lost}",) not in fleet.run(others[0], cluster, slots))
-            fleet.run(others[0], cluster, "DROP DATABASE other")
-            assert set(fleet.run(others[0], cluster, slots)) == {(f"s{number}",) for number in others}

@@ -1,4 +1,4 @@
-"""Clusters of real fleets grow and shrink under Locust without a failed transaction, and survive faults while grown."""
+"""Clusters of real fleets grow and shrink under Locust without a failed transaction."""
 
 from __future__ import annotations
 
@@ -17,7 +17,6 @@ import pytest
 import urllib3
 from psycopg.conninfo import make_conninfo
 
-from deploy.control.fleet.commands import DRAIN, ask
 from deploy.control.fleet.state import Node
 from frontend.wire.cancellation import NODE_SHIFT
 from journal.proposals.transaction_ids import LEASED_NODES
@@ -170,52 +169,6 @@ def test_sessions_move_to_a_gateway_and_back_and_off_a_drained_host(tmp_path: Pa
             with session:
                 session.execute("INSERT INTO sale VALUES (gen_random_uuid())")
         assert shop.run("SELECT count(*) FROM sale") == [(len(sessions),)]
-
-
-def test_faults_of_a_grown_cluster(tmp_path: Path) -> None:
-    with Fleet(tmp_path, EAST, EAST, EAST, OHIO, WEST, **SETTINGS, host_lost_seconds=15) as fleet:
-        shop = Shop(fleet, fleet.pair()[0])
-        shop.fill()
-        shop.wait("growing", lambda: shop.run("SELECT 1") and shop.extras())  # a sleeping cluster does not grow
-        fleet.kill(*fleet.services)
-        fleet.start(*range(5))
-        shop.wait("grown after a crash", lambda: len(shop.extras("storage")) == 3)
-        with shop.load(24):
-            shop.wait("a gateway", lambda: shop.extras("gateway"))
-            session = shop.gateway_session()
-
-        def is_replaced(old: Node) -> bool:
-            return old.number not in [node.number for node in shop.extras()] and len(shop.extras("storage")) == 3
-
-        with session:
-            shop.wait("one gateway waits", lambda: not shop.extras("gateway") and len(shop.extras()) == 4)
-            [gateway] = shop.extras("gateway", "leaving")
-            drained = next(node for node in shop.extras() if node.slot.region == EAST and node.host != gateway.host)
-            ask(fleet.data(0), DRAIN, (drained.host, True))
-            query = "SELECT count(repeat) FROM bulk"
-            shop.wait("moved off a draining host", lambda: session.execute(query) and is_replaced(drained))
-            assert session.execute(query).fetchone() == (2600,)
-            fleet.settle()
-            ask(fleet.data(0), DRAIN, (drained.host, False))
-            silent, grown = (shop.host_of(drained), 4), shop.extras()  # both journals keep their quorum
-            fleet.kill(*silent)
-            shop.wait("paused", lambda: "paused" in str(fleet.status().problems))
-        fleet.sleep()
-        for _ in range(10):
-            assert shop.run(query) == [(2600,)]
-            time.sleep(1)
-        assert shop.extras() == grown
-        fleet.sleep()
-        fleet.start(*silent)
-        shop.wait("no gateway after the pause", lambda: len(shop.extras()) == 3)
-        fleet.sleep()
-        lost = next(node for node in shop.extras() if node.slot.region == EAST)
-        fleet.destroy(shop.host_of(lost))
-        shop.wait("replaced after a loss", lambda: is_replaced(lost))
-        fleet.settle()
-        assert shop.run("SELECT count(*) FROM bulk") == [(2600,)]
-        shop.drop_bulk()
-        shop.check_shrunk()
 
 
 def test_a_single_region_cluster_is_branched_and_deleted_while_grown(tmp_path: Path) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import shutil
 import time
 from contextlib import closing
 from pathlib import Path
@@ -129,17 +128,3 @@ def test_a_single_host_repairs_a_sleeping_cluster(tmp_path: Path) -> None:
         until(lambda: float(outcome(directory, "verification")["began_at"]) > flipped_at)
         assert fetch(made["url"], "SELECT count(*) FROM t WHERE md5 = md5(g::text)") == [(20000,)]
         assert json.loads(boreal("status", "--json", "--data", service.directory))["problems"] == []
-
-
-def test_a_member_without_its_journal_is_replaced_and_its_tables_are_kept(tmp_path: Path) -> None:
-    with Fleet(tmp_path, EAST, EAST, EAST, idle_seconds=0.3) as fleet:
-        cluster = fleet.client().create_cluster()
-        fleet.run(0, cluster, "CREATE TABLE t (i int PRIMARY KEY)")
-        fleet.run(0, cluster, "INSERT INTO t VALUES (1)")
-        fleet.sleep()
-        shutil.rmtree(fleet.data(1) / "clusters" / cluster["identifier"] / "data/journal")
-        with fleet.connect(0, cluster) as session, session.transaction():
-            until(lambda: 4 in [node.number for node in fleet.placement_of(0, cluster).voters])
-        assert fleet.run(1, cluster, "TABLE t") == [(1,)]
-        until(lambda: "cannot be compared" in str([host.warnings for host in fleet.status().hosts]))
-        assert any(fleet.data(1).glob("clusters/set-aside/*/data/view/*.sst"))

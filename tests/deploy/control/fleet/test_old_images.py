@@ -22,7 +22,7 @@ ROWS = "SELECT count(*), max(i) FROM t"
 
 
 def take_image(fleet: Fleet, number: int) -> None:
-    subprocess.run(["cp", "-a", fleet.data(number), fleet.root / f"image-{number}"], check=True)
+    shutil.copytree(fleet.data(number), fleet.root / f"image-{number}", ignore=shutil.ignore_patterns("*.sock"))
 
 
 def put_back(fleet: Fleet, number: int) -> None:
@@ -45,7 +45,7 @@ def fill(fleet: Fleet, cluster: Described) -> None:
 
 
 def set_aside(fleet: Fleet) -> list[Path]:
-    return [*fleet.root.glob("?/service/clusters/set-aside/*"), *fleet.root.glob("?/service/fleet.db.set-aside-*")]
+    return [*fleet.root.glob("*/service/clusters/set-aside/*"), *fleet.root.glob("*/service/fleet.db.set-aside-*")]
 
 
 def back_up(kept: Path, target: Path) -> None:
@@ -66,48 +66,6 @@ def test_the_image_of_a_new_fleet_starts_no_second_system_cluster(tmp_path: Path
         fleet.kill(B)
         fleet.client(number=C).tag_resource(resourceArn=cluster["arn"], tags={"later": ""})
         assert fleet.run(A, cluster, ROWS) == [(1, 0)]
-
-
-@pytest.mark.parametrize("steps", [[(B,), (C,)], [(B, C)]], ids=["in turn", "together"])
-def test_two_hosts_go_back_while_their_clusters_sleep(tmp_path: Path, steps: list[tuple[int, ...]]) -> None:
-    with Fleet(tmp_path, *[EAST] * 3, idle_seconds=1) as fleet:
-        clusters = [create(fleet), create(fleet)]
-        for number in (B, C):
-            fleet.sleep()
-            fleet.stop(number)
-            take_image(fleet, number)
-            fleet.start(number)
-            fleet.settle()
-        if len(steps) > 1:
-            clusters.append(create(fleet))
-        for cluster in clusters:
-            fill(fleet, cluster)
-        for numbers in steps:
-            fleet.sleep()
-            for number in numbers:
-                fleet.stop(number)
-                put_back(fleet, number)
-            fleet.start(*numbers)
-            if len(steps) > 1:
-                fleet.settle()
-        for number in (B, C, A):
-            assert [fleet.run(number, each, ROWS) for each in clusters] == [[(51, 50)]] * len(clusters)
-        fleet.settle()
-        until(lambda: not set_aside(fleet))
-
-
-def test_a_sleeping_member_without_its_data_is_noticed_and_rebuilt(tmp_path: Path) -> None:
-    with Fleet(tmp_path, *[EAST] * 3, idle_seconds=1) as fleet:
-        cluster = create(fleet)
-        for _ in ("a founder", "its successor"):
-            fleet.sleep()
-            until(lambda: not fleet.status().awake)
-            shutil.rmtree(fleet.data(B) / "clusters" / cluster["identifier"] / "data")
-            assert fleet.status().problems
-            fleet.settle()
-            until(lambda: not set_aside(fleet))
-        fleet.kill(A)
-        assert fleet.run(B, cluster, ROWS) == [(1, 0)]
 
 
 @pytest.mark.parametrize("is_changed", [True, False], ids=["other API calls", "no API calls"])

@@ -194,23 +194,6 @@ def test_a_grown_cluster_is_copied_from_its_archive(tmp_path: Path, feature: Cal
         feature(site)
 
 
-def test_all_processes_are_killed_at_each_step_of_the_conversion(tmp_path: Path) -> None:
-    def step() -> tuple[str, int]:
-        placement = site.placement
-        return placement.layout, sum(node.has_tables for node in placement.nodes)
-
-    with site_of(tmp_path, 3) as site:
-        site.load(HOST_MB // 4, random_bytes=16)
-        while True:
-            last = step()
-            site.fleet.power_off(0, 1, 2)
-            site.fleet.start(0, 1, 2)
-            if last == ("ranged", 0):
-                break
-            site.wait(f"went on after a kill at {last}", lambda last=last: step() != last)
-        site.check("after the kills")
-
-
 def test_a_grown_cluster_streams_is_metered_and_fills_its_fleet(tmp_path: Path) -> None:
     with running_aws(), site_of(tmp_path, 3, stream_targets_allowed=[TARGETS], stream_roles_allowed=[ROLES]) as site:
         site.grow(HOST_MB // 4, random_bytes=16)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import fcntl
 import json
 import os
 import resource
@@ -27,9 +26,8 @@ from deploy.control.service.model import ApiError
 from deploy.control.service.operations import Caller
 from deploy.control.service.settings import ServiceSettings
 from frontend.wire.auth.access_keys import AccessKey
-from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Fleet, boreal, until
+from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Fleet, until
 from tests.deploy.control.fleet.one_host import context_with
-from tests.deploy.control.service.aws import refused
 from tests.deploy.control.service.test_revoked_sessions import wait_for_revocation
 from tests.deploy.server.monitoring.test_traces import Trace, collecting
 
@@ -62,24 +60,6 @@ def test_sessions_are_traced_and_revoked_in_every_region(tmp_path: Path) -> None
 
 
 @pytest.mark.release
-def test_the_deletions_of_another_account_do_not_delay_a_deny(tmp_path: Path) -> None:
-    with Fleet(tmp_path, EAST, EAST, EAST) as fleet, contextlib.ExitStack() as sessions:
-        key = fleet.services[0].new_key(account="111111111111")
-        until(lambda: all(each.keys.find(key.id) for each in fleet.services.values()))
-        other, victim = fleet.client(key=key), fleet.client().create_cluster()
-        fleet.run(0, victim, "SELECT")
-        deleted = [other.create_cluster(deletionProtectionEnabled=False) for _ in range(4)]
-        for cluster in deleted:  # an open transaction makes each node drain for as long as it may
-            sessions.enter_context(contextlib.closing(fleet.connect(0, cluster, key=key))).execute("BEGIN")
-        for cluster in deleted:
-            other.delete_cluster(identifier=cluster["identifier"])
-        fleet.client().put_cluster_policy(identifier=victim["identifier"], policy=DENY)
-        with pytest.raises(psycopg.OperationalError, match="access denied"):
-            fleet.connect(0, victim).close()
-        until(lambda: not any(any(tmp_path.glob(f"*/*/clusters/{each['identifier']}*")) for each in deleted))
-
-
-@pytest.mark.release
 def test_a_host_that_cannot_store_a_deny_takes_no_clients(tmp_path: Path) -> None:
     with Fleet(tmp_path, EAST, OHIO, WEST) as fleet:
         _, cluster = fleet.pair()
@@ -94,34 +74,6 @@ def test_a_host_that_cannot_store_a_deny_takes_no_clients(tmp_path: Path) -> Non
         fleet.settle()
         with pytest.raises(psycopg.OperationalError, match="access denied"):
             fleet.connect(1, cluster).close()
-
-
-@pytest.mark.release
-def test_the_api_refuses_a_revoked_key_that_its_host_still_has(tmp_path: Path) -> None:
-    with Fleet(tmp_path, EAST, OHIO, WEST) as fleet, contextlib.ExitStack() as closing:
-        key = fleet.services[0].new_key()
-        until(lambda: fleet.services[1].keys.find(key.id))
-        closing.callback(os.close, directory := os.open(fleet.data(1), os.O_RDONLY))
-        fcntl.flock(directory, fcntl.LOCK_EX)  # the host cannot replace its file of keys
-        boreal("auth", "access-key", "revoke", key.id, "--data", fleet.data(0))
-        dsql = fleet.client(EAST, 1, key=key)
-        refused("UnrecognizedClientException", "", dsql.list_clusters)
-        refused("UnrecognizedClientException", "", dsql.create_cluster, multiRegionProperties={"witnessRegion": WEST})
-
-
-@pytest.mark.release
-def test_a_host_whose_write_of_the_keys_hangs_takes_no_clients(tmp_path: Path) -> None:
-    with Fleet(tmp_path, EAST, EAST, EAST) as fleet, contextlib.ExitStack() as closing:
-        key = fleet.services[0].new_key()
-        until(lambda: fleet.services[1].keys.find(key.id))
-        cluster = fleet.client().create_cluster()
-        fleet.run(1, cluster, "SELECT")
-        closing.callback(os.close, directory := os.open(fleet.data(1), os.O_RDONLY))
-        fcntl.flock(directory, fcntl.LOCK_EX)
-        boreal("auth", "access-key", "revoke", key.id, "--data", fleet.data(0))
-        until(lambda: fleet.status().problems)
-        with pytest.raises(psycopg.OperationalError):
-            fleet.connect(1, cluster, key=key).close()
 
 
 @pytest.mark.parametrize("changed", ["a" * 26, "peer"])

@@ -1,6 +1,6 @@
-"""An endpoint outlives its voter through a standby, and its whole region through a peer cluster's node.
+"""An endpoint outlives its whole region through a peer cluster's node, and keeps its own policy there.
 
-Method: stop and kill the hosts of small fleets. `test_availability` does so under load.
+Method: stop a host of a small fleet. `tests/simulation/fleet` tests the standbys themselves.
 """
 
 from __future__ import annotations
@@ -16,53 +16,9 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from deploy.server.admin.api import ControlError, MemberOrder, send_admin_request
-from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Fleet, boreal, until
+from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Fleet
 
 pytestmark = [pytest.mark.release, pytest.mark.timeout(900)]
-
-
-def test_a_cluster_gains_uses_and_loses_a_standby(tmp_path: Path) -> None:
-    backups = {"backup_target": str(tmp_path / "backups"), "backup_seconds": 2}
-    with Fleet(tmp_path, EAST, OHIO, WEST, EAST, idle_seconds=1, **backups) as fleet:
-        fleet.stop(3)
-        first, second = fleet.pair()
-        fleet.run(0, first, "CREATE TABLE t AS SELECT 1 AS id")
-        fleet.sleep()
-        fleet.start(3)
-        fleet.settle()
-        assert "standby (member)" in boreal("fleet", "status", first["identifier"], "--data", fleet.data(0))
-
-        with fleet.connect(1, second) as session, session.transaction():
-            fleet.wait_for_voter(first, 0)
-            until(lambda: fleet.raft_voters(3, first))
-            with pytest.raises(ControlError, match="its successor has none"):
-                data = fleet.data(0) / "clusters" / first["identifier"] / "data"
-                send_admin_request(data, MemberOrder("demote", "node-1", successor="node-4"))
-            fleet.stop(0)
-            fleet.wait_for_voter(first, 3)
-        fleet.start(0)
-        fleet.settle()
-
-        fleet.sleep()
-        fleet.power_off(3)
-        fleet.run(0, first, "INSERT INTO t VALUES (2)")
-        with fleet.connect(0, first) as session, session.transaction():
-            fleet.wait_for_voter(first, 0)
-        fleet.sleep()
-        fleet.power_off(2)  # the quorum needs the vote that has moved
-        fleet.run(0, first, "INSERT INTO t VALUES (3)")
-        fleet.start(2, 3)
-        fleet.settle()
-
-        fleet.drain(fleet.name(0))
-        fleet.settle()
-        assert fleet.hosts_of(first["identifier"]) == {1, 2, 3}
-        with fleet.connect(0, first) as session, session.transaction():
-            fleet.wait_for_voter(first, 3)
-            assert session.execute("SELECT sum(id) FROM t").fetchone() == (6,)
-        assert any((tmp_path / "backups" / "fleet" / first["identifier"]).iterdir())
-        until(lambda: not any("backup" in str(each.warnings) for each in fleet.status().hosts))
 
 
 def test_a_proxied_client_logs_in_at_its_own_endpoint(tmp_path: Path) -> None:

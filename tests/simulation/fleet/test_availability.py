@@ -4,8 +4,8 @@ Method: a fleet with delay has two hosts in each endpoint's region, and one for 
 host while the faults strike in turn. Each fault lasts until all hosts that it spares commit again, and until a struck
 voter has lost its vote. The history is then checked, also against the journal of every full member.
 
-With `-s`, the test prints the longest time without a commit at each endpoint, which counts the clients of the region's
-spared hosts. If there is none, it counts those that the witness's host proxies. It asserts nothing about these times.
+The test bounds the longest time without a commit at each endpoint, which counts the clients of the region's spared
+hosts. If there is none, it counts those that the witness's host proxies. The trace has the figures.
 """
 
 from __future__ import annotations
@@ -20,7 +20,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager
 from functools import partial
 from itertools import pairwise
-from pathlib import Path
 from random import Random
 
 import psycopg
@@ -35,15 +34,20 @@ from tests.cluster.chaos.clients import SCHEMA, KeyedClient, Keys, PulseClient
 from tests.cluster.chaos.judgement import Decoder, read_all
 from tests.cluster.chaos.recorder import Recorder, now_us
 from tests.cluster.chaos.sessions import Gone, PsycopgSession
-from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Fleet
+from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST
 from tests.local_cluster import NodePlace
+from tests.simulation.fleet import faults
+from tests.simulation.fleet.fleet import WAN_SECONDS
+from tests.simulation.fleet.launcher import simulated
+from tests.simulation.fleet.scenarios import Fleet
+from tests.simulation.fleet.trace import trace
 
 pytestmark = [pytest.mark.release, pytest.mark.timeout(1800)]
 
-WAN = "30ms+50ms~2ms,25ms+35ms~2ms,45ms+55ms~2ms"
 HOSTS = {EAST: (0, 1), OHIO: (2, 3)}
 WITNESS = 4
 FAULT_SECONDS_MIN = 3.0
+GAP_SECONDS_MAX = 10.0
 
 
 @contextlib.contextmanager
@@ -68,29 +72,29 @@ def frozen(fleet: Fleet, hosts: Sequence[int]) -> Iterator[None]:
         yield
 
 
-@contextlib.contextmanager
-def partitioned(fleet: Fleet, hosts: Sequence[int], **directions: bool) -> Iterator[None]:
-    fleet.faults.partition(hosts, **directions)
-    yield
-    fleet.faults.heal()
+def partitioned(
+    fleet: Fleet, hosts: Sequence[int], *, is_outward: bool | None = None
+) -> AbstractContextManager[object]:
+    path = faults.around_hosts(fleet.simulated, [fleet.host(each) for each in hosts])
+    return faults.cut(path if is_outward is None else path.one_way(is_outward=is_outward))
 
 
 @contextlib.contextmanager
 def clock_stepped(fleet: Fleet, hosts: Sequence[int]) -> Iterator[None]:
-    for skew_us in (-20_000_000, 20_000_000):
-        for each in hosts:
-            fleet.faults.skew(each, skew_us)
-        time.sleep(FAULT_SECONDS_MIN / 2)
-    yield
-    fleet.faults.heal()
+    with contextlib.ExitStack() as healing:
+        for step_seconds in (-20, 40):
+            for each in hosts:
+                healing.enter_context(faults.wrong_clock(fleet.host(each), step_seconds))
+            time.sleep(FAULT_SECONDS_MIN / 2)
+        yield
 
 
-FAULTS: dict[str, Callable[[Fleet, Sequence[int]], AbstractContextManager[None]]] = {
+FAULTS: dict[str, Callable[[Fleet, Sequence[int]], AbstractContextManager[object]]] = {
     "kill": killed,
     "freeze": frozen,
     "partition": partitioned,
-    "outbound": partial(partitioned, inbound=False),
-    "inbound": partial(partitioned, outbound=False),
+    "outbound": partial(partitioned, is_outward=True),
+    "inbound": partial(partitioned, is_outward=False),
     "clock": clock_stepped,
     "restart": restarted,
 }
@@ -113,7 +117,7 @@ class Workload:
         done, clients = threading.Event(), []
         for route in self.routes:
             place, connect = NodePlace(str(route), route[0], False, 0, 0, 0), partial(self._open, *route)
-            for kind, pause_seconds in ((PulseClient, 0.02), (KeyedClient, 0.3))[: 1 if route[1] == WITNESS else 2]:
+            for kind, pause_seconds in ((PulseClient, 0.5), (KeyedClient, 1.0))[: 1 if route[1] == WITNESS else 2]:
                 name = f"{kind.__name__} {route}"
                 client = kind(
                     name, [place], connect, self.recorder, pause_seconds, Random(name), lambda: not done.is_set()
@@ -181,7 +185,8 @@ class Workload:
             gap = partial(self.gap_seconds, own[region] or [(region, WITNESS)])
             line += f" {region} {gap(began_us, healed_us):5.2f} s, on return {gap(healed_us, now_us()):5.2f} s"
             line += " " * 10 if own[region] else " (proxied)"
-        print(line)
+            assert gap(began_us, now_us()) <= GAP_SECONDS_MAX, line
+        trace(line)
 
     def verify(self) -> None:
         fleet, recorder = self.fleet, self.recorder
@@ -191,7 +196,7 @@ class Workload:
                 decode = Decoder.of(connection)
         assert not recorder.surprises
         assert (report := check(recorder.keyed)).ok, str(report)
-        print(report, dict(recorder.refusals))
+        trace(f"{report} {dict(recorder.refusals)}")
         fleet.sleep()
         for region, cluster in self.clusters.items():
             for host in HOSTS[region]:
@@ -201,8 +206,10 @@ class Workload:
 
 
 @pytest.mark.parametrize("fault", FAULTS)
-def test_each_host_and_region_in_turn(tmp_path: Path, fault: str) -> None:
-    with Fleet(tmp_path, EAST, EAST, OHIO, OHIO, WEST, wan=WAN, profile="postgres", idle_seconds=10) as fleet:
+@simulated
+def test_each_host_and_region_in_turn(fault: str) -> None:
+    regions = EAST, EAST, OHIO, OHIO, WEST
+    with Fleet(*regions, wan_seconds=WAN_SECONDS, profile="postgres", idle_seconds=10) as fleet:
         workload = Workload(fleet)
         with workload.running():
             for region, hosts in HOSTS.items():

@@ -1,0 +1,154 @@
+"""Clusters grow and shrink through crashes, drains and lost hosts.
+
+Method: `scenarios`. Load is the CPU time that nodes report, and the limits on size are tiny.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import pytest
+
+from deploy.control.fleet import conversion
+from deploy.control.fleet.commands import DRAIN, ask
+from deploy.control.fleet.state import Node
+from tests.deploy.control.fleet import test_growth
+from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST
+from tests.simulation.fleet.launcher import simulated
+from tests.simulation.fleet.random_run import LARGE_BYTES
+from tests.simulation.fleet.scenarios import Fleet, until
+from tests.simulation.fleet.system.boreal import BUCKET_URL, KMS_KEY
+from tests.simulation.fleet.trace import trace
+
+pytestmark = [pytest.mark.release, pytest.mark.timeout(900)]
+
+PATIENTLY = {"Delay": 0.2, "MaxAttempts": 300}
+SETTINGS: dict[str, Any] = {
+    "idle_seconds": 2,
+    "grow_seconds": 2,
+    "shrink_seconds": 5,
+    "gateways_max": 2,
+    "storage_node_bytes": 2 << 20,
+    "cluster_settings": {"range_bytes_max": 1 << 20},
+}
+
+
+class Shop(test_growth.Shop):
+    """A cluster whose load costs the simulation nothing."""
+
+    def wait(self, what: str, condition: Callable[[], object]) -> None:
+        until(condition)
+        trace(what)
+
+    @contextlib.contextmanager
+    def load(self, user_count: int, pause_seconds: float = 0.0) -> Iterator[None]:
+        """Keep some sessions active, and have the nodes of their region report that they are busy."""
+        done = threading.Event()
+
+        def work() -> None:
+            with self.fleet.connect(min(self.fleet.hosts_of(self.cluster["identifier"])), self.cluster) as session:
+                while not done.wait(0.25):
+                    session.execute("SELECT 1")
+                    for node in nodes():
+                        node.cpu_seconds += 0.24 / user_count * (node.computer.region == EAST)
+
+        assert isinstance(self.fleet, Fleet)
+        nodes = self.fleet.simulated.running_nodes
+        with ThreadPoolExecutor(user_count) as threads:
+            working = [threads.submit(work) for _ in range(user_count)]
+            try:
+                yield
+            finally:
+                done.set()
+        for each in working:
+            each.result()
+
+
+@simulated
+def test_faults_of_a_grown_cluster() -> None:
+    with Fleet(EAST, EAST, EAST, OHIO, WEST, **SETTINGS, host_lost_seconds=15) as fleet:
+        shop = Shop(fleet, fleet.pair()[0])
+        shop.fill()
+        shop.wait("growing", lambda: shop.run("SELECT 1") and shop.extras())  # a sleeping cluster does not grow
+        fleet.kill(*fleet.services)
+        fleet.start(*range(5))
+        shop.wait("grown after a crash", lambda: len(shop.extras("storage")) == 3)
+        with shop.load(4):
+            shop.wait("a gateway", lambda: shop.extras("gateway"))
+            session = shop.gateway_session()
+
+        def is_replaced(old: Node) -> bool:
+            return old.number not in [node.number for node in shop.extras()] and len(shop.extras("storage")) == 3
+
+        with session:
+            shop.wait("one gateway waits", lambda: not shop.extras("gateway") and len(shop.extras()) == 4)
+            [gateway] = shop.extras("gateway", "leaving")
+            drained = next(node for node in shop.extras() if node.slot.region == EAST and node.host != gateway.host)
+            ask(fleet.data(0), DRAIN, (drained.host, True))
+            query = "SELECT count(repeat) FROM bulk"
+            shop.wait("moved off a draining host", lambda: session.execute(query) and is_replaced(drained))
+            assert session.execute(query).fetchone() == (2600,)
+            fleet.settle()
+            ask(fleet.data(0), DRAIN, (drained.host, False))
+            silent, grown = (shop.host_of(drained), 4), shop.extras()  # both journals keep their quorum
+            fleet.kill(*silent)
+            shop.wait("paused", lambda: "paused" in str(fleet.status().problems))
+        fleet.sleep()
+        for _ in range(10):
+            assert shop.run(query) == [(2600,)]
+            time.sleep(1)
+        assert shop.extras() == grown
+        fleet.sleep()
+        fleet.start(*silent)
+        shop.wait("no gateway after the pause", lambda: len(shop.extras()) == 3)
+        fleet.sleep()
+        lost = next(node for node in shop.extras() if node.slot.region == EAST)
+        fleet.destroy(shop.host_of(lost))
+        shop.wait("replaced after a loss", lambda: is_replaced(lost))
+        fleet.settle()
+        assert shop.run("SELECT count(*) FROM bulk") == [(2600,)]
+        shop.drop_bulk()
+        shop.check_shrunk()
+
+
+@simulated
+def test_a_new_branch_of_a_large_encrypted_cluster_is_branched() -> None:
+    settings = {"backup_target": BUCKET_URL, "kms_key": KMS_KEY, "gateways_max": 1, "storage_nodes_max": 2}
+    with Fleet(*[EAST] * 3, idle_seconds=2, profile="postgres", **settings) as fleet:
+        cluster = fleet.client().create_cluster()
+        vars(conversion)["DISK_PARTS"] = fleet.host(0).computer.disk_bytes // LARGE_BYTES
+        fleet.run(0, cluster, "CREATE TABLE bulk AS SELECT g, repeat(md5(g::text), 32) FROM generate_series(1, 300) g")
+        until(lambda: fleet.run(0, cluster, "SELECT 1") and fleet.placement_of(0, cluster).layout == "ranged")
+        for _ in range(2):
+            cluster = fleet.branch(cluster)
+            fleet.client().get_waiter("cluster_active").wait(identifier=cluster["identifier"], WaiterConfig=PATIENTLY)
+        assert fleet.run(0, cluster, "SELECT count(*) FROM bulk") == [(300,)]
+
+
+@simulated
+def test_all_processes_are_killed_at_each_step_of_the_conversion() -> None:
+    def step() -> tuple[str, int]:
+        placement = fleet.placement_of(0, cluster)
+        return placement.layout, sum(node.has_tables for node in placement.nodes)
+
+    with Fleet(*[EAST] * 3, backup_target=BUCKET_URL, idle_seconds=2, gateways_max=2, profile="postgres") as fleet:
+        cluster, steps = fleet.client().create_cluster(), []
+        fleet.run(0, cluster, "CREATE TABLE bulk AS SELECT g, repeat(md5(g::text), 32) FROM generate_series(1, 300) g")
+        vars(conversion)["DISK_PARTS"] = fleet.host(0).computer.disk_bytes // LARGE_BYTES
+        while True:
+            steps.append(step())
+            fleet.power_off(0, 1, 2)
+            fleet.start(0, 1, 2)
+            if steps[-1] == ("ranged", 0):
+                break
+
+            # A sleeping cluster is not converted.
+            until(lambda: fleet.run(0, cluster, "SELECT 1") and step() != steps[-1])
+        assert len(steps) >= 4
+        intact = "SELECT count(*) FROM bulk WHERE repeat = repeat(md5(g::text), 32)"
+        assert fleet.run(0, cluster, intact) == [(300,)]
