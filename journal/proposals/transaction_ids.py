@@ -55,6 +55,9 @@ _RESERVED_US = 4_000_000
 `journal.proposals.transaction_status` allows for this with `CLOCKS_APART_US_MAX`.
 """
 
+AHEAD_US_MAX = 15 * _RESERVED_US
+"""How far ids are ahead of the journal's time after as many restarts in a row as could happen within seconds."""
+
 _NAMES = ("transaction-ids", "transaction-ids-copy")
 _SLOT = struct.Struct("<QI")  # the mark (µs) and its CRC
 _SLOT_BYTES = 512  # One sector each, so that a torn write damages only one slot.
@@ -153,11 +156,18 @@ class TransactionIds:
         self._last_us = last_us
         return range(first, first + (count << NODE_BITS), 1 << NODE_BITS)
 
-    def skip_used(self, txids: Iterable[int]) -> None:
-        """Continue after all that a forgotten process can have reserved, given the ids that have recently committed."""
+    def skip_used(self, txids: Iterable[int], present_us: int) -> None:
+        """Durably continue after all that a forgotten process can have reserved. Errors from `reserve` propagate.
+
+        Args:
+            txids: The ids of all nodes that have committed within `AHEAD_US_MAX` before `present_us`.
+            present_us: The journal's newest commit timestamp. The host's clock may have gone back with its disk.
+        """
         own = [txid for txid in txids if txid < FIRST_ORDERED_ID and node_of_transaction(txid) == self._node]
-        if own and (newest_us := time_of_transaction(max(own))) > self._last_us:
-            self._last_us = newest_us + _RESERVED_US
+        self._last_us = max(self._last_us, present_us, time_of_transaction(max(own, default=0))) + _RESERVED_US
+        if self._reserve is not None:
+            self._reserve(self._last_us)
+            self._reserved_us = self._last_us
 
     def end_reservation(self) -> int:
         """Give up the reserved ids, so that the next one needs `reserve` again. Return the newest id's timestamp."""

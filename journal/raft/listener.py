@@ -84,6 +84,7 @@ class PeerListener:
                     await asyncio.sleep(_SHORTAGE_SECONDS)
                     continue
                 self.adopt(connected, address[0] if address else "")
+                await asyncio.sleep(0)  # A full backlog must not starve Raft.
 
     def adopt(self, connected: socket.socket, address: str) -> None:
         """Serve an accepted non-blocking socket that comes from the IP address `address`, or "" if it is local."""

@@ -95,9 +95,7 @@ class Slowness:
 
     @property
     def has_troubled_network(self) -> bool:
-        """Return whether this member is slow because its own links delay its clients now, or did so recently."""
-        if self._own not in self.members:
-            return False
+        """Return whether this member's links to a majority delay its clients now, whichever end is at fault."""
         now, voters = self._monotonic(), self._consensus.voters - {self._own}
         troubled = {name for name, link in self._own_links.items() if link.is_troubled(now)}
         return len(voters - troubled) < self._others_needed(self._own)

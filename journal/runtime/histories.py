@@ -23,8 +23,7 @@ from contextlib import suppress
 from journal.errors import DamagedHistory, HistoryDiffers, NodeFatal
 from journal.event import Verdict
 from journal.log.pauses import Pauses
-from journal.proposals.transaction_ids import TransactionIds
-from journal.proposals.transaction_status import CLOCKS_APART_US_MAX
+from journal.proposals.transaction_ids import AHEAD_US_MAX, TransactionIds
 from journal.raft.identity import Identities
 from journal.raft.messages import EntryId, History
 from journal.runtime.applier import Applier
@@ -282,12 +281,15 @@ class Histories:
 
     def _on_caught_up(self) -> None:
         """Durably lift the restrictions on this member's votes (rules 2 and 4)."""
-        # An old copy also has an old mark of transaction ids, and a reused id would get another transaction's verdict.
         if self._identities.has_gone_back:
-            events = self._events
-            with suppress(DamagedHistory):  # The repair takes much longer than ids stay ahead of the clock.
-                recent = events.transaction_ids(events.commit_ts - CLOCKS_APART_US_MAX, events.commit_ts)
-                self._transaction_ids.skip_used(txid for _, txid in recent)
-
+            self._skip_used_ids()
         self._log.end_loss()
         self._identities.end_going_back()
+
+    def _skip_used_ids(self) -> None:
+        """Replace the old copy's mark of transaction ids. A reused id would get another transaction's verdict."""
+        events, txids = self._events, list[int]()
+        events.write_behind()  # The events that have just been applied are the ones that matter.
+        with suppress(DamagedHistory):  # The repair takes longer than ids stay ahead of the clock.
+            txids += (txid for _, txid in events.transaction_ids(events.commit_ts - AHEAD_US_MAX, events.commit_ts))
+        self._transaction_ids.skip_used(txids, events.commit_ts)

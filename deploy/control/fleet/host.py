@@ -351,6 +351,8 @@ class FleetHost:
             keys.append(
                 f"{len(stuck)} cluster(s) cannot outgrow their hosts, such as {min(stuck)}: {stuck[min(stuck)]}"
             )
+        if failed := [name for name, load in self._loads.by_host[self._own.name].items() if load.has_archive_error]:
+            keys.append(f"{len(failed)} cluster(s) cannot update their archives, such as {min(failed)}; see the log")
         if self._state_backup.error:
             keys.append(f"the backup of the fleet's state has failed: {self._state_backup.error}")
         keys += self.clock.warnings()

@@ -248,7 +248,8 @@ class LocalFleet:
         known = [{host.region, host.availability_zone} for host in self._hosts]
         for name in set(names).difference(*known):
             regions, zone = dict.fromkeys(host.region for host in self._hosts), self._hosts[0].availability_zone
-            raise ClusterError(f"there is no region {name}; name one of {', '.join(regions)}, or a zone such as {zone}")
+            choices = f"one of {', '.join(regions)}, or a zone such as {zone}"
+            raise ClusterError(f"there is no region or zone {name}; name {choices}")
         return {number: host for number, host in enumerate(self._hosts) if known[number].intersection(names)}
 
 

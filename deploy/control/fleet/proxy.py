@@ -210,7 +210,7 @@ class Proxy:
             load = self._loads.of(node)
             is_down = self._routes.is_impaired(node.host) or self._loads.is_behind(node, nodes)
             is_far, is_fallback = node.slot.cluster != identifier, needs_gateway and node.slot.role == "full"
-            tier = is_down, is_far, load.has_slow_disk, is_fallback, node.is_standby
+            tier = is_down, is_far, load.has_been_slow, is_fallback, node.is_standby
 
             # Within a tier, a weighted random order spreads the clients.
             if self._is_preferred(node, nodes):
@@ -333,8 +333,9 @@ class Proxy:
 
     def _has_quicker_node(self, identifier: str) -> bool:
         """Check whether a member's region has a working node without a slow disk, for which each commit would wait."""
-        near = [self._loads.of(each) for each in self._nodes(identifier) if each.slot.cluster == identifier]
-        return any(each.is_ready and not each.has_slow_disk for each in near)
+        near = [each for each in self._nodes(identifier) if each.slot.cluster == identifier]
+        loads = [self._loads.of(each) for each in near if not self._routes.is_impaired(each.host)]
+        return any(each.is_ready and not each.has_been_slow for each in loads)
 
     def _evacuation(self, identifier: str, load: NodeLoad) -> Evacuate | None:
         """Return what a node that is not ready should do with its sessions, or None if they should stay."""

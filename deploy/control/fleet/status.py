@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -25,6 +25,7 @@ from deploy.control.fleet.placement import Capacity, drain_obstacle, plan
 from deploy.control.fleet.repair import Repair
 from deploy.control.fleet.scaling import lacks_replicas
 from deploy.control.fleet.state import MEMBERS, Host, Placement
+from deploy.control.service.channel import NodeLoad
 from deploy.control.service.clusters import SYSTEM
 from deploy.control.service.maintenance import scrub_problems
 from deploy.control.service.metering import DISK_COPIES
@@ -44,6 +45,7 @@ CUT_OFF = (
 NOT_READY = "some nodes on the hosts in the state `unknown` are not ready, and the cause may be on another host"
 ELECTION_SECONDS = 3.0
 """For this long a host that has been ready is asked again before it counts as behind."""
+AGREEMENT_SECONDS = 2.0
 _LISTED_MAX = 3
 _UNAVAILABLE, _DEGRADED, _EXPOSED, _MOVING, _OUTDATED = _FINDINGS = (
     "no node can commit",
@@ -83,6 +85,9 @@ class StatusJudge:
         ordered = sorted(state.hosts.values(), key=lambda host: (host.region, host.zone, host.name))
         answers = await asyncio.gather(*map(self._ask, ordered))
 
+        # The hosts notice a silent one at slightly different times, and until then its links seem to be at fault.
+        await self._links.wait_until(self._hear_the_same, AGREEMENT_SECONDS)
+
         # A host that has connected meanwhile, as when this one returns from a partition, has not been asked at all.
         if any(each.is_missing and each.status.host.name in self._links.present for each in answers):
             answers = await asyncio.gather(*map(self._ask, ordered))
@@ -107,6 +112,9 @@ class StatusJudge:
         problems += [f"region {each} is unreachable; `boreal cluster list` shows what works" for each in regions]
         problems += [_describe(each) for each in hosts if each.state not in ("up", "full", "slow", "unknown")]
         return hosts, problems + self.problems(names_clusters=True)
+
+    def _hear_the_same(self) -> bool:
+        return len({each.hears for each in self._links.present.values() if each.hears}) <= 1
 
     def _has_cause_elsewhere(self, hosts: Sequence[HostStatus]) -> bool:
         """Check whether something is known that can keep the nodes on a healthy host from being ready."""
@@ -215,7 +223,10 @@ class StatusJudge:
 
     def _slow_disks(self) -> set[str]:
         """Return the hosts on which a member's disk is slow, compared with those of its cluster's majority."""
-        return {name for name, loads in self._loads.by_host.items() if any(it.has_slow_disk for it in loads.values())}
+        return self._hosts_where(lambda load: load.has_slow_disk)
+
+    def _hosts_where(self, test: Callable[[NodeLoad], bool]) -> set[str]:
+        return {name for name, loads in self._loads.by_host.items() if any(map(test, loads.values()))}
 
     # ── links ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -243,15 +254,19 @@ class StatusJudge:
             far = [it for it in known if it.region != host.region] or [it for it in known if it != host]
             return len(far) > 1 and all(frozenset((host.name, each.name)) in poor for each in far)
 
+        # If that holds for most hosts, no majority is left that could say whose fault it is. A member has already been
+        # compared with its cluster's majority.
         slow = {host.name for host in known if is_slow(host)}
-        slow |= {name for name, of in self._loads.by_host.items() if any(it.has_slow_network for it in of.values())}
-
-        # If that holds for most hosts, no majority is left that could say whose fault it is.
-        return slow if 2 * len(slow) < len(known) else set()
+        reported = self._hosts_where(lambda load: load.has_slow_network and load.has_been_slow)
+        return reported | (slow if 2 * len(slow) < len(known) else set())
 
     def _network_problems(self) -> list[str]:
         hosts, present, slow = self._state.hosts, self._links.present, self._slow_hosts()
         problems = [f"host {name} is slow: the other hosts wait long for its answers" for name in sorted(slow)]
+
+        # If other links are slow too, or have been until recently, the members cannot tell whose fault it is.
+        if not slow and self._hosts_where(lambda load: load.has_slow_network):
+            problems.append("commits wait for links that are slow or keep failing; the members' logs name them")
 
         # Between regions the hosts' names would only repeat the same fault.
         found: dict[tuple[str, ...], bool] = {}

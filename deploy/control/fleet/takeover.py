@@ -116,7 +116,7 @@ class Takeover:
     def _is_useless(self, placement: Placement, voter: Node, own: Node) -> bool:
         """Check whether a voter is down, or has no clients while this host's node, which commits more slowly, has."""
         present, load = self._links.present, self._loads.of(voter)
-        if self._loads.of(own).has_slow_disk and load.is_ready:
+        if self._loads.of(own).has_been_slow and load.is_ready:
             return False
         if voter.host not in present:
             # If only the link between the two hosts has failed, they would take the vote from each other forever.
@@ -128,7 +128,7 @@ class Takeover:
         """Check whether a voter loses its vote to this host's node."""
         # No time has to pass for a host that stops, which has asked for that, or for a disk that has been judged slow.
         is_stopping = voter.host in self._links.present and not self._links.is_up(voter.host)
-        is_slower = self._loads.of(voter).has_slow_disk and not self._loads.of(own).has_slow_disk
+        is_slower = self._loads.of(voter).has_slow_disk and not self._loads.of(own).has_been_slow
         return is_stopping or is_slower or now - self._useless_since.get(voter, now) >= TAKEOVER_SECONDS
 
     async def _take(self, placement: Placement, node: Node) -> None:

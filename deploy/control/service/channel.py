@@ -193,8 +193,10 @@ class NodeLoad(msgspec.Struct, omit_defaults=True):
         is_current: A quorum has just confirmed that it has every commit. Its disk may be full.
         is_archived: Every key can be restored from the archive.
         awaits_base: Its archive has no base snapshot by range, or is getting one.
+        has_archive_error: Its latest attempt to update the archive has failed.
         has_slow_disk: Its disk is much slower than those of a majority (`journal.raft.slowness`).
-        has_slow_network: Likewise its links to a majority. They may lose packets or keep failing.
+        has_slow_network: It needs a link that is slow, loses packets or keeps failing to reach a majority.
+        has_been_slow: It still counts as slow for either reason, although it may have been idle or quick since.
     """
 
     busy: Annotated[float, msgspec.Meta(ge=0, le=1)] = 0.0
@@ -210,8 +212,10 @@ class NodeLoad(msgspec.Struct, omit_defaults=True):
     is_archived: bool = False
     awaits_base: bool = False
     is_stranded: bool = False
+    has_archive_error: bool = False
     has_slow_disk: bool = False
     has_slow_network: bool = False
+    has_been_slow: bool = False
 
 
 class Status(msgspec.Struct, frozen=True):

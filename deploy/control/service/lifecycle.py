@@ -106,7 +106,9 @@ class Lifecycle:
                     return await step(identifier)
                 except Exception as error:
                     is_bug = not isinstance(error, BorealError | OSError)
-                    logger.error("cluster %s: %s; retrying in %g s", identifier, error, RETRY_SECONDS, exc_info=is_bug)
+                    level = logging.WARNING if isinstance(error, ControlError) else logging.ERROR  # It has to wait.
+                    message = "cluster %s: %s; retrying in %g s"
+                    logger.log(level, message, identifier, error, RETRY_SECONDS, exc_info=is_bug)
                 await asyncio.sleep(RETRY_SECONDS)
         finally:
             # A task that has been replaced leaves the entries to its successor.

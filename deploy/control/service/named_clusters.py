@@ -40,7 +40,8 @@ MATCHES_MAX = 2
 TOKEN_SECONDS = 900
 URL_HOSTS_MAX = 3
 """How many hosts of each region a URL lists."""
-LIBPQ_TIMEOUTS = "&connect_timeout=10&tcp_user_timeout=4000&keepalives_idle=2&keepalives_interval=1"
+CONNECT_TIMEOUT = "&connect_timeout=10"
+LIBPQ_TIMEOUTS = f"{CONNECT_TIMEOUT}&tcp_user_timeout=4000&keepalives_idle=2&keepalives_interval=1"
 """Makes a client leave a silent host after 4 s, and pass it again in as many when it reconnects.
 
 asyncpg sends these to `frontend.wire.startup`, which drops them.
@@ -336,8 +337,11 @@ class NamedClusters:
         places = list(dict.fromkeys(f"[{host}]:{port}" if ":" in host else f"{host}:{port}" for _, host, port in hosts))
         secret, tail = quote(password, safe=""), f"/postgres?sslmode={'disable' if is_local else 'require'}"
         timeouts, jdbc_timeouts = ("", "") if is_local else (LIBPQ_TIMEOUTS, JDBC_TIMEOUTS)
+
+        # Loopback loses no packets, but a client must still pass a host that hangs.
+        failover = CONNECT_TIMEOUT if is_local and len(places) > 1 else timeouts
         return {
-            "url": f"postgresql://{user}:{secret}@{','.join(places)}{tail}{timeouts}",
+            "url": f"postgresql://{user}:{secret}@{','.join(places)}{tail}{failover}",
             "singleHostUrl": f"postgresql://{user}:{secret}@{places[0]}{tail}{timeouts}",
             "jdbcUrl": f"jdbc:postgresql://{','.join(places)}{tail}{jdbc_timeouts}&user={user}&password={secret}",
             "expiresInSeconds": None if verifiers else TOKEN_SECONDS,

@@ -59,10 +59,12 @@ class LoadMeter:
             load.storage = storage_states(journal.placer.overview())
             load.voters, slowness = node.replica.consensus.voters, node.replica.slowness
             load.has_slow_disk, load.has_slow_network = slowness.has_slow_disk, slowness.has_troubled_network
+            load.has_been_slow = node.config.node.name in slowness.members
             load.is_current, load.has_tables = node.has_joined, node.config.node.has_all_tables
             if node.archiver is not None:
                 state = node.archiver.state
                 load.is_archived = state.position > 0 and state.is_readable and not state.error
+                load.has_archive_error = bool(state.error)
                 load.awaits_base = bool(state.progress) or not any(base.is_by_range for base in state.bases)
         return load
 

@@ -122,7 +122,7 @@ def test_an_old_copy_skips_the_ids_that_have_committed_since() -> None:
     committed = [lost.next(), other.block(BLOCK_MAX)[-1], ordered_id(1, 1 << 50)]
     row_ids = lost.block(1000)
 
-    restored.skip_used(committed)
+    restored.skip_used(committed, wall.now)
     assert row_ids[-1] < restored.next() < row_ids[-1] + (5_000_000 << NODE_BITS)
 
 

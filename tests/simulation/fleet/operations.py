@@ -156,7 +156,8 @@ def branch(fleet: Fleet, ledger: Ledger, source: str, wanted: list[int]) -> None
     trace.count("operation: branch")
     was_ranged = _layout(fleet, source) == "ranged"
     fleet.create(name, source=source)
-    urls = [each for region in list(fleet.offices)[:2] for each in _by_host(fleet, fleet.url(name, region), region)]
+    printed = {region: fleet.url(name, region) for region in list(fleet.offices)[:2]}
+    urls = [(url_through(url, host), host) for region, url in printed.items() for host in fleet.hosts_in(region)]
 
     deadline = kernel.now + OPERATION_SECONDS_MAX
     while (described := fleet.call("GetNamedCluster", name=name))["status"] == "CREATING":
@@ -183,11 +184,10 @@ def _layout(fleet: Fleet, name: str) -> str:
     return fleet.placement(fleet.state.clusters[identifier].placement).layout
 
 
-def _by_host(fleet: Fleet, url: str, region: str) -> list[tuple[str, Host]]:
-    """Return a printed URL once for each host of its first region, with only the address of that host."""
+def url_through(url: str, host: Host) -> str:
+    """Return a printed URL with only the address of one host of its first region."""
     name = str(conninfo_to_dict(url)["host"]).partition(",")[0]
-    hosts = fleet.hosts_in(region)
-    return [(make_conninfo(url, host=name, hostaddr=each.computer.address, port=5432), each) for each in hosts]
+    return make_conninfo(url, host=name, hostaddr=host.computer.address, port=5432)
 
 
 def _verify_eventually(ledger: Ledger, url: str, host: Host, wanted: list[int]) -> None:

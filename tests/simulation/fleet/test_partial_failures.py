@@ -6,19 +6,23 @@ virtual. `outages.measure` also checks the rows, the liveness and the honesty of
 
 from __future__ import annotations
 
+import contextlib
 import time
 from functools import partial
+from unittest.mock import patch
 
 import psycopg
 import pytest
 
 from deploy.control.fleet.status import CUT_OFF
+from deploy.control.service.moved_sessions import MovedSessions
 from frontend.http.connections import ADDRESS_COUNT_MAX
 from tests.simulation.fleet import checks, faults, operations, outages
 from tests.simulation.fleet.clients import Client, open_shop, query
-from tests.simulation.fleet.fleet import EAST, OHIO, REGIONS, WEST, Fleet
+from tests.simulation.fleet.fleet import EAST, OHIO, REGIONS, WEST, Fleet, Host, until
 from tests.simulation.fleet.launcher import simulated
 from tests.simulation.fleet.operator_checks import answered
+from tests.simulation.fleet.system.boreal import BUCKET_URL
 from tests.simulation.fleet.system.kernel import kernel
 from tests.simulation.fleet.trace import trace
 
@@ -81,22 +85,63 @@ def test_a_region_that_is_cut_off_blames_no_other() -> None:
 
 @pytest.mark.release
 @pytest.mark.parametrize("fault", ["flapping", "lossy"])
+@pytest.mark.parametrize("host_count", [1, 2])
 @simulated
-def test_the_status_names_a_region_whose_links_keep_failing(fault: str) -> None:
-    fleet = Fleet(*REGIONS)
+def test_the_status_names_a_region_whose_links_keep_failing(fault: str, host_count: int) -> None:
+    fleet = Fleet(EAST, *[OHIO] * host_count, WEST)
     open_shop(fleet)
     fleet.settle()
     time.sleep(10)
-    [inside], [outside] = fleet.hosts_in(OHIO), fleet.hosts_in(EAST)
+    inside, [outside], named = set(fleet.hosts_in(OHIO)), fleet.hosts_in(EAST), set[Host]()
 
     with getattr(faults, fault)(faults.around_region(fleet, OHIO)):
         time.sleep(15)
         for _ in range(10):
             status = outside.status()
             assert status.problems
-            assert set(checks.blamed(fleet, status)) <= {inside}
+            named.update(checks.blamed(fleet, status))
             time.sleep(1.3)
+    assert set() < named <= inside
     fleet.settle(20)
+
+
+@pytest.mark.release
+@simulated
+def test_the_status_is_not_clean_if_one_region_flaps_after_another_was_slow() -> None:
+    fleet = Fleet(*REGIONS)
+    open_shop(fleet)
+    with faults.delayed(faults.around_region(fleet, EAST), 1.0):
+        time.sleep(15)
+    fleet.settle()
+
+    with faults.flapping(faults.around_region(fleet, OHIO)):
+        time.sleep(10)
+        for _ in range(10):
+            assert fleet.hosts_in(WEST)[0].status().problems
+            time.sleep(1.3)
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("seconds", [0.0, 0.3, 0.6, 3.5])
+@simulated
+def test_no_link_is_blamed_for_a_host_that_has_just_frozen(seconds: float) -> None:
+    fleet = Fleet(*REGIONS, EAST)
+    time.sleep(seconds)
+    with faults.frozen(fleet.hosts[3]):
+        time.sleep(seconds)
+        for problems in (host.status().problems for host in fleet.hosts[:3]):
+            assert not [each for each in problems if "the network" in each]
+
+
+@pytest.mark.release
+@simulated
+def test_the_status_warns_of_an_unreachable_bucket() -> None:
+    fleet = Fleet(*[EAST] * 3, backup_target=BUCKET_URL)
+    open_shop(fleet)
+    with contextlib.ExitStack() as healing:
+        for host in fleet.hosts:
+            healing.enter_context(faults.without_bucket(host))
+        until(lambda: "cannot update their archives" in str(fleet.any_host().status().hosts), 30)
 
 
 @pytest.mark.release
@@ -125,6 +170,29 @@ def test_sessions_leave_a_slow_disk(regions: tuple[str, ...]) -> None:
         time.sleep(SLOW_SECONDS_MAX + 5)
         assert max(each.ended_at - each.wanted_at for each in client.commits[-10:]) < 0.3
     assert not client.errors
+
+
+@pytest.mark.release
+@pytest.mark.parametrize("other_fault", ["slow disk", "cut link"])
+@simulated
+def test_nothing_moves_back_and_forth_if_the_standby_is_no_better(other_fault: str) -> None:
+    fleet = Fleet(*REGIONS, EAST)
+    identifier, (client, far) = open_shop(fleet, pause_seconds=1.5)
+    far.stop()
+    fleet.settle()
+    voter = fleet.voters(identifier)[EAST]
+    [standby] = set(fleet.hosts_in(EAST)) - {voter}
+    client.stop()
+    Client(client.ledger, EAST, operations.url_through(client.url, voter), pause_seconds=1.5)
+    time.sleep(5)
+
+    link = faults.between_hosts(voter, standby)
+    other = faults.slow_disk(standby, 0.2) if other_fault == "slow disk" else faults.cut(link)
+    counting = patch.object(MovedSessions, "adopt", autospec=True, side_effect=MovedSessions.adopt)
+    with counting as adopt, faults.slow_disk(voter, 0.2), other:
+        time.sleep(50)
+    assert adopt.call_count <= 1
+    assert sum("has become the voter" in line for line in trace.lines) <= 2
 
 
 @pytest.mark.release

@@ -21,6 +21,7 @@ from journal.errors import CorruptData, DirectoryLost, NodeFatal
 from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST
 from tests.deploy.control.fleet.test_old_images import ROWS, A, B, C, create, fill, put_back, set_aside, take_image
 from tests.deploy.control.service.aws import QUICKLY
+from tests.simulation.fleet import faults
 from tests.simulation.fleet.fleet import run_on
 from tests.simulation.fleet.launcher import simulated
 from tests.simulation.fleet.scenarios import Fleet, boreal, until
@@ -334,3 +335,33 @@ def test_a_sleeping_member_without_its_data_is_noticed_and_rebuilt() -> None:
             until(lambda: not set_aside(fleet))
         fleet.kill(A)
         assert fleet.run(B, cluster, ROWS) == [(1, 0)]
+
+
+@pytest.mark.parametrize("restarts_again", [False, True])
+@pytest.mark.parametrize("clock_behind_seconds", [0, 20])
+@simulated
+def test_a_host_that_goes_back_by_seconds_loses_no_commit(clock_behind_seconds: int, restarts_again: bool) -> None:
+    """After a restart, transaction IDs begin at the mark in the image, and are ahead of the clock."""
+
+    def insert(keys: range) -> None:
+        for key in keys:
+            fleet.run(0, east, f"INSERT INTO t VALUES ({key})")
+
+    with Fleet(EAST, OHIO, WEST) as fleet, faults.wrong_clock(fleet.host(0), -clock_behind_seconds):
+        east, ohio = fleet.pair()
+        fleet.run(0, east, "CREATE TABLE t (id int PRIMARY KEY)")
+        with fleet.connect(1, ohio) as session, session.transaction():  # It keeps the cluster awake.
+            fleet.kill(0)
+            take_image(fleet, 0)
+            fleet.start(0)
+            insert(range(5))
+
+            fleet.kill(0)
+            put_back(fleet, 0)
+            fleet.start(0)
+            if restarts_again:
+                fleet.run(0, east, "TABLE t")
+                fleet.kill(0)
+                fleet.start(0)
+            insert(range(5, 10))
+        assert fleet.run(1, ohio, "SELECT count(*) FROM t") == [(10,)]

@@ -22,7 +22,7 @@ ROWS = "SELECT count(*), max(i) FROM t"
 
 
 def take_image(fleet: Fleet, number: int) -> None:
-    shutil.copytree(fleet.data(number), fleet.root / f"image-{number}", ignore=shutil.ignore_patterns("*.sock"))
+    shutil.copytree(fleet.data(number), fleet.root / f"image-{number}", ignore=shutil.ignore_patterns("*.sock", ".s.*"))
 
 
 def put_back(fleet: Fleet, number: int) -> None:

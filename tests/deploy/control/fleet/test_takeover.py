@@ -56,7 +56,8 @@ def test_decisions(monkeypatch: pytest.MonkeyPatch, situation: str, takeover_sec
     if situation not in ("dead", "heard by others"):
         links.present["voter"] = replace(presence, is_stopping=situation == "stopping")
         is_ready = own.is_ready and situation != "not ready"
-        loads._note("voter", {"e": NodeLoad(is_ready=is_ready, has_slow_disk=situation == "slow disk")})
+        is_slow = situation == "slow disk"
+        loads._note("voter", {"e": NodeLoad(is_ready=is_ready, has_slow_disk=is_slow, has_been_slow=is_slow)})
     routes = Mock(late=set(), is_impaired=lambda host: (host, situation) == ("voter", "bad link"))
     context = context_with(state=state, links=links, tasks=tasks, loads=loads, routes=routes)
     loop = takeover.Takeover(context, Mock())
