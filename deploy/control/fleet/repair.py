@@ -303,6 +303,11 @@ class Repair:
         finally:
             self._running.remove(key)
 
+    def _forget_failures(self, host: str, key: str) -> None:
+        """Give the successor of a member its own time, although its host may still announce the failure."""
+        self._failing_since.pop((host, key), None)
+        self._broken = self._broken - {(host, key)}
+
     async def _step(self, key: str) -> bool:
         """Take one step if this host is the steward, and return whether it did."""
         # The plan is committed before Raft changes, so that a successor of this steward finishes the same change.
@@ -324,6 +329,7 @@ class Repair:
             done = await self._add(placement, node)
         else:
             done = await self._remove(placement, node)
+            self._forget_failures(node.host, key)
 
         # If the placement has changed meanwhile, the result is dropped. The next step repeats whatever is still needed.
         await self._control.change(lambda: {("placement", key): done} if self._is_current(placement) else {})

@@ -69,7 +69,7 @@ class Result:
     value: Any = None
 
     def report(self) -> str:
-        """Return the end of the trace, which leads up to the first problem."""
+        """Return the operator's lines of the trace, and all those that lead up to the first problem."""
         return "\n".join(self.last_lines or self.problems)
 
 
@@ -215,5 +215,6 @@ def _run(order: Order, directory: Path) -> Result:
 
     end = trace.lines.index(trace.problems[0]) + 1 if trace.problems else len(trace.lines)
     digest = hashlib.sha256("\n".join(trace.lines).encode()).hexdigest()[:12]
-    shown, cpu_seconds = trace.lines[max(end - SHOWN_LINES, 0) : end], standard_library.real_cpu_seconds()
+    start, cpu_seconds = max(end - SHOWN_LINES, 0), standard_library.real_cpu_seconds()
+    shown = [line for line in trace.lines[:start] if f" {main.name} " in line] + trace.lines[start:end]
     return Result(trace.problems, shown, digest, trace.counts, kernel.now, cpu_seconds, values[0] if values else None)

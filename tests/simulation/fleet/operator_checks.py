@@ -117,9 +117,16 @@ def watch_moves(fleet: Fleet) -> None:
         own = fleet.host_named(node.host).computer
         others = {fleet.host_named(each.host).computer for each in placement.nodes}
 
-        # What had ended before the fleet chose a host is no reason to leave it again.
-        age_seconds = kernel.now - added_at.get((placement.journal, node.number), 0.0)
-        for fault in faults.recent(min(age_seconds + NOTICE_SECONDS, BLAME_SECONDS)):
+        # A decision may cross the news that its reason has ended, and then nothing has been copied yet.
+        chosen_at = added_at.get((placement.journal, node.number), 0.0)
+        if kernel.now < chosen_at + NOTICE_SECONDS / 2:
+            return True
+
+        for fault in faults.recent(BLAME_SECONDS):
+            # A disk that had room again when the fleet chose its host is no reason to leave that.
+            if fault.kind == "filling disk" and fault.ended_at < chosen_at - NOTICE_SECONDS:
+                continue
+
             # A host that returns or is no longer drained keeps its member, and a new host may be a better place.
             may_end = (fault.victims or fault.kind == "drain") and not others.isdisjoint(fault.suspects)
             if (own in fault.suspects and fault.kind != "overload") or may_end or fault.kind == "new host":
