@@ -536,7 +536,14 @@ class Node:
     @property
     def is_stranded(self) -> bool:
         """Check whether the node has lost its quorum. Unlike one that is only waking or busy, it refuses reads."""
-        return self.journal.readiness is not None and self.journal.readiness.is_refused and not self.has_joined
+        if self.journal.readiness is None or not self.journal.readiness.is_refused or self.has_joined:
+            return False
+        if self.member is None:
+            return True
+
+        # A slow leader is about to hand over. Until then its own region is the only one that works, but not for long.
+        slow = self.replica.slowness.members
+        return self.replica.consensus.leader_name not in slow or self.config.node.name in slow
 
     @property
     def waiting_for(self) -> str:

@@ -6,6 +6,7 @@
 | The description of a cluster that has rows never says that it is empty. | `watch_descriptions` |
 | While nothing is wrong, a client waits only briefly, even if its cluster sleeps or changes its size. | `watch_waits` |
 | While a healthy majority exists, a node that cannot commit does not keep its clients. | `watch_waits` |
+| While nothing is wrong, a node stops within seconds. | `watch_stops` |
 | While nothing is wrong, nothing fails with an error in the log. | `watch_errors` |
 | A member is given up only for a reason on its own host, or if the reason to add it has ended. | `watch_moves` |
 """
@@ -29,6 +30,7 @@ from tests.simulation.fleet.trace import trace
 
 CALM_SECONDS_MAX = 8.0
 REFUSED_SECONDS_MAX = 8.0
+STOP_SECONDS_MAX = 8.0
 COMMAND_SECONDS = 1.0
 MOVE_SECONDS = 0.25
 NOTICE_SECONDS = 3.0
@@ -92,6 +94,17 @@ def watch_waits(fleet: Fleet, clients: Sequence[Client]) -> None:
                 trace.problem(f"{client} is kept on a connection that gives it only errors: {client.errors[-1][1]}")
 
     watch(step, 0.5)
+
+
+def watch_stops(fleet: Fleet) -> None:
+    """Keep checking that nodes stop promptly while nothing is wrong. Their clients keep no transaction open."""
+
+    def step() -> None:
+        for node in fleet.running_nodes():
+            if kernel.now - node.stopping_since > STOP_SECONDS_MAX and _is_calm(BLAME_SECONDS):
+                trace.problem(f"{node.name} has been stopping for {STOP_SECONDS_MAX:g} s, although nothing is wrong")
+
+    watch(step, 1.0)
 
 
 def watch_errors() -> None:

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import importlib
 import io
+import math
 import signal
 import socket
 import sys
@@ -26,6 +27,7 @@ from deploy.control.service.clusters import SYSTEM
 from deploy.control.service.settings import ServiceSettings
 from deploy.server import logs
 from deploy.server.data_directory import lock
+from deploy.server.node.server import Node
 from frontend.offload.channel import Channel
 from journal import process_time
 from tests.simulation.fleet.system import sockets
@@ -74,11 +76,13 @@ class NodeProcess(Process):
 
     Attributes:
         is_forwarder: The node has stopped, and its process only keeps the connections of sessions that have moved.
+        stopping_since: When its node has begun to stop, or infinity if that is not in progress.
     """
 
     def __init__(self, start: Start, end: Any, parent: Process) -> None:
         self.start, settings = start, start.config.node
         self.identifier = Path(settings.data_directory).parent.name
+        self.stopping_since = math.inf
         self.is_system, self.is_forwarder = self.identifier == SYSTEM, False
         super().__init__(parent.computer, f"{self.identifier[:4]}/{settings.name}", self._run, parent)
         self._descriptor = sockets.open_descriptor(end.endpoint, self)
@@ -161,12 +165,19 @@ def serve(settings: ServiceSettings, release: str, announce: Callable[[str], Non
 
 def install() -> None:
     """Give each simulated process its own values of the global variables that belong to a process."""
-    open_state = State.__init__
+    open_state, stop_node = State.__init__, Node.stop
 
     def note_state(state: State, directory: Path, *arguments: Any) -> None:
         open_state(state, directory, *arguments)
         states[directory] = state
 
+    async def note_stop(node: Node, **options: bool) -> None:
+        process = kernel.current.process
+        vars(process)["stopping_since"] = kernel.now
+        await stop_node(node, **options)
+        vars(process)["stopping_since"] = math.inf
+
+    type.__setattr__(Node, "stop", note_stop)
     type.__setattr__(State, "__init__", note_state)
     vars(logs)["configure"] = lambda *_, **__: None
     kernel.process_variables += [

@@ -238,6 +238,7 @@ def run_seed(**overrides: Any) -> None:
     checks.watch_liveness(fleet, clients)
     checks.watch_status(fleet, clients)
     operator_checks.watch_waits(fleet, clients)
+    operator_checks.watch_stops(fleet)
     operator_checks.watch_errors()
     operator_checks.watch_descriptions(fleet, clients[0].ledger.name)
     operator_checks.watch_moves(fleet)

@@ -30,8 +30,8 @@ pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 
 GAP_SECONDS_MAX = 3.0
 SILENT_GAP_SECONDS_MAX = 10.0
-MISSED_AIMS = {"region has 8 kB/s": 10.0, "region 1 s slower": 3.5}
-"""The bounds for faults of the leader's region that miss the aim. A handover takes three of its round trips."""
+MISSED_AIMS = {"region has 8 kB/s": 10.0, "region loses 20% of packets": 8.0, "region 1 s slower": 5.0}
+"""The bounds for faults of the leader's region that miss the aim. Noticing a slow leader takes about 4 s."""
 SLOW_SECONDS_MAX = 15.0
 IN_CI = {("one link cut", "leader"), ("region slower by 0.4, 0.8 and 1.5 s", "leader")}
 
@@ -48,7 +48,7 @@ IN_CI = {("one link cut", "leader"), ("region slower by 0.4, 0.8 and 1.5 s", "le
 def test_a_fault_costs_little(kind: str, role: str) -> None:
     for figures in outages.measure(kind, role):
         if not figures.is_struck:
-            assert figures.gap_seconds <= MISSED_AIMS.get(kind, GAP_SECONDS_MAX)
+            assert figures.gap_seconds <= (MISSED_AIMS if role == "leader" else {}).get(kind, GAP_SECONDS_MAX)
         elif kind.startswith(("one link", "host")):  # Its region still has a way to the majority.
             assert figures.gap_seconds <= SILENT_GAP_SECONDS_MAX
 
