@@ -23,6 +23,7 @@ from tests.simulation.fleet.clients import Client, open_shop, query, verify
 from tests.simulation.fleet.fleet import EAST, OHIO, REGIONS, WAN_SECONDS, Fleet, Host, run_on, until
 from tests.simulation.fleet.system.boreal import BUCKET_URL, KMS_KEY
 from tests.simulation.fleet.system.kernel import kernel
+from tests.simulation.fleet.system.sockets import endpoints_of
 from tests.simulation.fleet.trace import trace
 
 FAULT_SECONDS = 60.0
@@ -72,7 +73,8 @@ class Plan:
     """What a seed has chosen for its run.
 
     Attributes:
-        is_large: The cluster outgrows its members, which then give up their tables.
+        is_large: The cluster outgrows its members, which then give up their tables. Such runs are few and costly, so
+            each has branches, which use the most of what is different then.
         wan_scale: The factor for the usual delay between regions.
         striker_count: How many faults can overlap.
         copy_seconds_max: See `faults.copy_slowly`.
@@ -121,7 +123,7 @@ class Plan:
             fault_pause_seconds=chance.choice((2, 8)),
             striker_count=chance.choice((0, 0, 1, 1, 2, 3)),
             changes=_some(CHANGES, 0, 2),
-            activities=_some(list(ACTIVITIES), 4, 6),
+            activities=list(dict.fromkeys(_some(list(ACTIVITIES), 4, 6) + ["branch"] * is_large)),
             hiccup_seconds=chance.choice((0.01, 0.05, 0.2)),
             copy_seconds_max=chance.choice((0, 15, 15)),
             sale_share=chance.choice((0.0, 0.2)),
@@ -215,7 +217,7 @@ class Run:
             operations.renew_certificates(fleet, chance.uniform(5, 20))
         elif kind == "fill":
             with faults.filling_disk(chance.choice(fleet.hosts)):
-                time.sleep(chance.uniform(1, 10))
+                time.sleep(chance.uniform(4, 9))  # A host looks at its disk every five seconds.
         elif fleet.serving:
             with faults.overloaded(fleet.any_host(), chance.choice((7400, 7400, 5432))):
                 time.sleep(chance.uniform(5, 20))
@@ -261,7 +263,10 @@ def _check_end(fleet: Fleet, identifier: str, clients: list[Client], pool: list[
         return not fleet.call("GetNamedCluster", name=ledger.name)["isAwake"]
 
     def has_nodes() -> bool:
-        return any(each.start.config.node.cluster == journal for each in fleet.running_nodes())
+        nodes = [each for each in fleet.running_nodes() if each.start.config.node.cluster == journal]
+        for node in nodes:
+            trace(f"{node.name} runs, with peers {[it.peer.address for it in endpoints_of(node) if it.peer]}")
+        return bool(nodes)
 
     fleet.settle(HEAL_SECONDS_MAX)
     journal = fleet.placement(identifier).journal
