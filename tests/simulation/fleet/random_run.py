@@ -263,10 +263,12 @@ def _check_end(fleet: Fleet, identifier: str, clients: list[Client], pool: list[
         return not fleet.call("GetNamedCluster", name=ledger.name)["isAwake"]
 
     def has_nodes() -> bool:
+        # A client that has given up during a cut leaves a session, whose node pauses until a keepalive fails.
         nodes = [each for each in fleet.running_nodes() if each.start.config.node.cluster == journal]
-        for node in nodes:
-            trace(f"{node.name} runs, with peers {[it.peer.address for it in endpoints_of(node) if it.peer]}")
-        return bool(nodes)
+        peers = {each.peer.computer for node in nodes for each in endpoints_of(node) if each.peer}
+        if nodes:
+            trace(f"{[each.name for each in nodes]} run, and are connected to {sorted(each.name for each in peers)}")
+        return bool(nodes) and peers.isdisjoint(fleet.offices.values())
 
     fleet.settle(HEAL_SECONDS_MAX)
     journal = fleet.placement(identifier).journal
