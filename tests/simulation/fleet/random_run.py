@@ -73,8 +73,7 @@ class Plan:
     """What a seed has chosen for its run.
 
     Attributes:
-        is_large: The cluster outgrows its members, which then give up their tables. Such runs are few and costly, so
-            each has branches, which use the most of what is different then.
+        is_large: The cluster outgrows its members, which then give up their tables.
         wan_scale: The factor for the usual delay between regions.
         striker_count: How many faults can overlap.
         copy_seconds_max: See `faults.copy_slowly`.
@@ -113,6 +112,9 @@ class Plan:
             "kms_key": chance.choice(("", "", KMS_KEY)),
             "cluster_settings": {"journal_segment_bytes": chance.choice((256 << 10, 4 << 20))},
         }
+
+        # Some shapes are there for one activity: ranges change how a branch is made, and a spare host allows evictions.
+        always = ["branch"] * is_large + ["fill"] * (len(regions) > 3)
         return cls(
             regions,
             is_large,
@@ -123,7 +125,7 @@ class Plan:
             fault_pause_seconds=chance.choice((2, 8)),
             striker_count=chance.choice((0, 0, 1, 1, 2, 3)),
             changes=_some(CHANGES, 0, 2),
-            activities=list(dict.fromkeys(_some(list(ACTIVITIES), 4, 6) + ["branch"] * is_large)),
+            activities=list(dict.fromkeys(_some(list(ACTIVITIES), 4, 6) + always)),
             hiccup_seconds=chance.choice((0.01, 0.05, 0.2)),
             copy_seconds_max=chance.choice((0, 15, 15)),
             sale_share=chance.choice((0.0, 0.2)),
