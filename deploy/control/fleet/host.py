@@ -377,8 +377,10 @@ class FleetHost:
 
         # A member that was behind may have failed just now.
         self._nodes.announce_conditions(self._maintenance.damaged)
+        has_started = self._links.present[self._own.name].has_been_ready
+        started_at = self._started_at + (0 if has_started else WAKING_SECONDS)
         for identifier, since in self._nodes.held.items():
-            if since > max(self._started_at + WAKING_SECONDS, machine.monotonic() - WAKING_SECONDS):
+            if since > max(started_at, machine.monotonic() - WAKING_SECONDS) and identifier != SYSTEM:
                 continue  # on a busy host, some cluster is always waking
             if self._supervisor.condition(identifier).is_excused or self._nodes.is_joining(identifier):
                 continue  # The status reports these as conditions of their clusters.
