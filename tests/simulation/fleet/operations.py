@@ -14,7 +14,8 @@ from unittest.mock import patch
 import psycopg
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
-from deploy.control.fleet.commands import ROTATE, ROTATION_STAGE
+from deploy.control.fleet.commands import CONFIRM, ROTATE, ROTATION_STAGE
+from deploy.control.fleet.origins import doubted
 from deploy.control.fleet.proxy import CONNECT_SECONDS_MAX
 from deploy.server import certificates
 from journal.errors import BorealError
@@ -100,9 +101,16 @@ def upgrade(fleet: Fleet, busy: set[Host]) -> None:
 
 def rotate(fleet: Fleet) -> None:
     """Begin a rotation of the fleet's key. Its end would invalidate the URLs of the clients."""
+
+    def begin() -> None:
+        # Hosts that have joined through one that is gone must first be declared the operator's own.
+        if names := list(doubted(fleet.state)):
+            fleet.any_host().ask(CONFIRM, names)
+        fleet.any_host().ask(ROTATE, False)
+
     trace.count("operation: rotation")
     if fleet.state.rotation is None:
-        retried(lambda: fleet.state.rotation or fleet.any_host().ask(ROTATE, False), OPERATION_SECONDS_MAX)
+        retried(lambda: fleet.state.rotation or begin(), OPERATION_SECONDS_MAX)
         until(lambda: retried(lambda: fleet.any_host().ask(ROTATION_STAGE, True))[0] == "overlap", 400.0)
 
 

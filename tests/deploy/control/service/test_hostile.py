@@ -305,7 +305,9 @@ def test_other_connections_do_not_evict_a_call_in_progress(tmp_path: Path) -> No
         nodes = Mock(accounts=ClusterStore(settings).accounts)
 
         async def write(*_: object) -> None:
-            assert len(connections.pending) == 1, "no limit applies to a connection that waits for the audit log"
+            connections.pending.displace()
+            with pytest.raises(model.ApiError, match="too many calls"), nodes.accounts.calling(key.account, 1):
+                pytest.fail("no limit applies to a call that waits for the audit log")
 
         calls, audit = Mock(regions=[], call=call), Mock(write=write)
         async with serve_api(settings, calls, nodes, [listening], Mock(), audit=audit) as connections:

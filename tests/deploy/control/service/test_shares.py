@@ -176,7 +176,7 @@ def shares_of(directory: Path, target: str, tables: dict[Any, Any], names: str =
 
 
 def test_an_archive_in_a_bucket_has_a_default_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(shutil, "disk_usage", lambda _: Mock(total=100 << 20))
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: (100 << 20, 0, 100 << 20))
     tables: dict[Any, Any] = {POINTS: {"": point(201 << 20)}}
     shares = shares_of(tmp_path, "s3://bucket", tables)
     shares.update(shares.read_free_bytes())
