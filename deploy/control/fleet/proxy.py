@@ -332,7 +332,7 @@ class Proxy:
                 self._supervisor.send(identifier, Shed(load.client_count))
 
     def _has_quicker_node(self, identifier: str) -> bool:
-        """Check whether a member's region has a working node without a slow disk, for which each commit would wait."""
+        """Check whether a member's region has a node that is ready, is reachable and does not count as slow."""
         near = [each for each in self._nodes(identifier) if each.slot.cluster == identifier]
         loads = [self._loads.of(each) for each in near if not self._routes.is_impaired(each.host)]
         return any(each.is_ready and not each.has_been_slow for each in loads)

@@ -62,8 +62,8 @@ class _Path:
         failed_tick: When the latest attempt to connect began, if it has failed.
         bad_tick: When the direct link was last found wanting.
         relayed_tick: When a ping last came back through another host, soon enough to be worth a detour.
-        first_relayed_tick: When one first did at all, since the direct link has been bad.
-        tempted_tick: When one first did much sooner than on the direct link, in the present series of such pings.
+        first_relayed_tick: When the first ping came back through another host, since the direct link became bad.
+        faster_tick: Since when all such pings have been much faster than the direct link.
         late_tick: When the latest ping that has come back overdue was sent.
         helper: The host through which the detour runs, or "".
     """
@@ -77,7 +77,7 @@ class _Path:
     bad_tick: float = -math.inf
     relayed_tick: float = -math.inf
     first_relayed_tick: float = math.inf
-    tempted_tick: float = math.inf
+    faster_tick: float = math.inf
     late_tick: float = -math.inf
     recent_ticks: deque[int] = field(default_factory=lambda: deque(maxlen=RECENT_PINGS))
     is_poor: bool = False
@@ -203,7 +203,7 @@ class Routes:
         if is_bad:
             path.bad_tick = self._tick
         else:
-            path.first_relayed_tick = path.tempted_tick = math.inf
+            path.first_relayed_tick = path.faster_tick = math.inf
 
         is_healed = self._tick - path.bad_tick > RETURN_TICKS
         if path.helper and (is_healed or self._tick - path.relayed_tick > DETOUR_TICKS_MAX):
@@ -261,12 +261,12 @@ class Routes:
         direct_ticks = self._direct_ticks(path)
         is_faster = DETOUR_FACTOR * detour_ticks < direct_ticks
         path.first_relayed_tick = min(path.first_relayed_tick, self._tick)
-        path.tempted_tick = min(path.tempted_tick, self._tick) if is_faster else math.inf
+        path.faster_tick = min(path.faster_tick, self._tick) if is_faster else math.inf
 
         # When a whole region recovers, the detour looks faster than the direct link's past. Each change of route ends
         # connections, so a link that still answers is given up only if a later ping is slow too.
         is_answering = path.failed_tick == math.inf and self._waited_ticks(path) < LATE_TICKS
-        if is_answering and not path.helper and path.late_tick < path.tempted_tick:
+        if is_answering and not path.helper and path.late_tick < path.faster_tick:
             return
 
         # An existing detour also stays while the direct link is proving itself.

@@ -541,7 +541,7 @@ class Node:
         if self.member is None:
             return True
 
-        # A slow leader is about to hand over. Until then its own region is the only one that works, but not for long.
+        # A slow leader is about to transfer its leadership. Clients wait for that here, instead of going to its region.
         slow = self.replica.slowness.members
         return self.replica.consensus.leader_name not in slow or self.config.node.name in slow
 

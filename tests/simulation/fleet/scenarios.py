@@ -136,8 +136,8 @@ class Fleet(fleets.Fleet):
             if not (host := _hosts[number]).computer.is_powered:
                 host.computer.power_on()
             host.start(may_rejoin=True)
+        until(lambda: all(_hosts[number].is_serving for number in numbers))
         for number in numbers:
-            until(lambda: _hosts[number].is_serving)  # noqa: B023 - it is called immediately
             self.services[number] = Service(_hosts[number])
             self._outages.pop(number).close()
 
