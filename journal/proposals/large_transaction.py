@@ -39,7 +39,7 @@ _STAGING_STEPS_MAX = 400
 _STAGING_STEP_SECONDS = 0.005
 """The sender polls the storage view at this interval, at most `_STAGING_STEPS_MAX` times. Then it goes on anyway."""
 
-_LOST = Verdict(Outcome.NOT_LEADER, reason="the leader changed while the transaction was being sent")
+_ABANDONED = Verdict(Outcome.NOT_LEADER, reason="the transaction was abandoned while it was being sent")
 
 
 class PackedWrites(NamedTuple):
@@ -80,7 +80,10 @@ async def renew(adjudicator: Adjudicator, header: Proposal, staged: StagedFragme
 
 
 class Orderer(Protocol):
-    """The interface of a replica that `LargeTransaction` uses to order fragments and the final proposal."""
+    """The interface of a replica that `LargeTransaction` uses to order fragments and the final proposal.
+
+    It repeats the fragments that are lost with a leader or a connection.
+    """
 
     @property
     def entry_bytes_max(self) -> int:
@@ -89,13 +92,6 @@ class Orderer(Protocol):
 
     def now_us(self) -> int:
         """Return a timestamp from the hybrid clock."""
-        ...
-
-    def route(self) -> object:
-        """Return a token that identifies the current route to the leader.
-
-        If the token changes, fragments sent earlier may not precede the proposal in the log.
-        """
         ...
 
     async def enqueue_fragment(self, fragment: Fragment, refused: Callable[[Verdict], None]) -> Verdict | None:
@@ -116,7 +112,7 @@ class Orderer(Protocol):
         ...
 
     async def renewed(self, header: Proposal) -> int:
-        """Return the newest snapshot, as far as this node knows, that gives the same verdict as `header.snapshot`."""
+        """Wait until all fragments are in the log, and return the newest snapshot that gives the same verdict."""
         ...
 
     def abandon(self, txid: int) -> None:
@@ -154,7 +150,6 @@ class LargeTransaction:
         self._bytes = 0
         self._number = 0  # of the next fragment, and so the count of those sent
         self._refused: Verdict | None = None
-        self._route = replica.route()
         self.is_view_flushing: Callable[[], bool] = lambda: False
         """Returns whether the storage view is flushing, which delays the verdict (`_until_flushed`)."""
 
@@ -226,24 +221,16 @@ class LargeTransaction:
         if self._system and is_bulk and self._refused is None:
             await self._send_summary(self._system)
 
-        # The proposal may be sent only if every fragment precedes it in the log.
         await self._until_staged()
         if self._refused is not None:
             self.abandon()
             return self._refused
-        if self._route_changed():
-            self.abandon()
-            return _LOST
 
         header = msgspec.structs.replace(header, fragments=self._number)
         # Sending many fragments takes time. With the old snapshot, every member would have to check everything that
         # committed in the meantime.
         header = msgspec.structs.replace(header, snapshot=await self._replica.renewed(header))
         verdict = await self._replica.submit(header)
-        if verdict.outcome in (Outcome.MALFORMED, Outcome.TOO_OLD):
-            # A fragment may have been refused, or lost with its leader, since the checks above.
-            return self._refused or (_LOST if self._route_changed() else verdict)
-
         if verdict.committed:
             await self._until_flushed()
         return verdict
@@ -262,12 +249,12 @@ class LargeTransaction:
 
     @property
     def is_lost(self) -> bool:
-        """Check whether the transaction can no longer commit, because a fragment was refused or may be missing."""
-        return self._refused is not None or self._route_changed()
+        """Check whether the transaction can no longer commit, because a fragment was refused."""
+        return self._refused is not None
 
     def abandon(self) -> None:
         """Abort the transaction, so that all replicas discard the fragments sent so far."""
-        self._refuse(_LOST)
+        self._refuse(_ABANDONED)
         if self._number:
             self._replica.abandon(self._txid)
             self._number = 0  # A second call has nothing left to discard.
@@ -281,12 +268,6 @@ class LargeTransaction:
             if self.is_lost or self._replica.has_staged(self._txid, self._number):
                 return
             await asyncio.sleep(_STAGING_STEP_SECONDS)
-
-    def _route_changed(self) -> bool:
-        """Check whether fragments may have been lost with a leader or a connection."""
-        if not self._number:  # Nothing has been sent, so any route will do.
-            self._route = self._replica.route()
-        return self._route != self._replica.route()
 
     def _divided(self, writes: list[Write]) -> Iterator[list[Write]]:
         """Split `writes` into fragments and yield the writes of each. An oversized key refuses the transaction."""
@@ -406,9 +387,6 @@ class LargeTransaction:
             writes.packed,
             locks,
         )
-        if self._route_changed():
-            self._refused = _LOST
-            return
 
         # The count rises before the wait, so that `abandon` knows of this fragment if the wait is canceled.
         self._number += 1
@@ -417,5 +395,5 @@ class LargeTransaction:
 
     def _refuse(self, verdict: Verdict) -> None:
         """Record why the transaction cannot commit. The first reason stays."""
-        # Fragments alone commit nothing, so their loss does not make the transaction's outcome unknown.
-        self._refused = self._refused or (_LOST if verdict.outcome is Outcome.UNKNOWN else verdict)
+        assert verdict.outcome is not Outcome.UNKNOWN, "fragments alone commit nothing"
+        self._refused = self._refused or verdict

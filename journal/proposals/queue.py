@@ -392,8 +392,8 @@ class ProposalQueue:
     def redirect(self) -> None:
         """Forward the queued proposals to the new leader.
 
-        Complete entries, proposals forwarded by peers and proposals whose fragments took another route are rejected
-        with NOT_LEADER. So is everything else if no leader is known for `election_seconds_max`.
+        Complete entries and proposals forwarded by peers are rejected with NOT_LEADER. So is everything else if no
+        leader is known for `election_seconds_max`.
         """
         # The items wait for one election, so that a change of leader fails no transaction.
         if self._consensus.leader_name is None:
@@ -405,12 +405,12 @@ class ProposalQueue:
                 self.refuse(Verdict(Outcome.NOT_LEADER, reason="this node is no longer the leader"))
             return
 
-        # A peer's proposal was meant for this node's term only, and fragments are valid only by one route.
+        # A peer's proposal was meant for this node's term only. The sender of a fragment repeats it.
         self._leaderless_since = None
         refused = Verdict(Outcome.NOT_LEADER, reason="this node is no longer the leader")
         for each in self._empty():
             proposal, callback = each.proposal, each.callback
-            if callback is None or proposal is None or proposal.fragments or each.origin:
+            if callback is None or proposal is None or each.origin:
                 self._reject(each, refused)
             else:
                 self._forwarder.propose(proposal.txid, each.data, callback)

@@ -19,10 +19,6 @@ its peers. The leader transfers to a full member whose clock is right, and no au
 
 **Regions.** Without a preferred leader, the leadership goes to the quieter of two distant regions
 (`journal.runtime.leases`).
-
-**Large transactions** fail when the leader changes, and bulk loading is itself what makes a disk slow. An automatic
-transfer therefore waits up to `_LARGE_SECONDS_MAX` for large transactions in progress. A witness does not wait: it has
-just been elected, so it finds only the remains of transactions that the election has interrupted.
 """
 
 from __future__ import annotations
@@ -47,14 +43,10 @@ _RETRY_SECONDS = 10.0
 """The minimum interval between automatic transfers. Ordering pauses during each attempt."""
 _TENURE_SECONDS_MIN = 2.0
 """How long a full member leads before it considers an automatic transfer."""
-_LARGE_SECONDS_MAX = 60.0
 
 
 class Transfer:
     """Runs the leadership transfers of one replica, one at a time.
-
-    Args:
-        has_large: Returns whether large transactions are in progress.
 
     Attributes:
         holding: True during a transfer, when nothing may be ordered.
@@ -73,7 +65,6 @@ class Transfer:
         own: str,
         preferred: str,
         timeout_seconds: float,
-        has_large: Callable[[], bool],
     ) -> None:
         self._loop = loop
         self._consensus = consensus
@@ -84,8 +75,6 @@ class Transfer:
         self._own = own
         self._preferred = preferred
         self._timeout = timeout_seconds
-        self._has_large = has_large
-        self._waits_since = 0.0  # start of the wait for large transactions; 0 if not waiting
         self._target = ""
         self._asked = False  # whether the successor has been sent `timeout_now`
         self._deadline = 0.0
@@ -142,7 +131,7 @@ class Transfer:
         """
         now = self._loop.time()
         if not self._consensus.is_leader:
-            self._led_since = self._waits_since = 0.0
+            self._led_since = 0.0
             return
 
         # A new leader first collects its peers' reports. A witness serves no clients, so it leaves without delay.
@@ -151,12 +140,9 @@ class Transfer:
         if self.holding or not is_settled or now - self._tried_at < _RETRY_SECONDS:
             return
 
-        wanted = self._choose_successor(quieter)
-        if not (wanted and self._has_large()):
-            self._waits_since = 0.0  # A wait that ends without a transfer must not shorten the next one.
-
         # Ordering pauses until the successor has the whole log, so it must be nearly there.
-        if wanted and self._is_caught_up(wanted) and not self._reason_against(wanted) and not self._waits(now):
+        wanted = self._choose_successor(quieter)
+        if wanted and self._is_caught_up(wanted) and not self._reason_against(wanted):
             self._tried_at = now
             if self._slowness.should_hand_over:
                 logger.warning("this member is slow and delays every commit; transferring leadership to %s", wanted)
@@ -188,12 +174,6 @@ class Transfer:
         if self._consensus.is_witness and not self._is_caught_up(wanted):
             wanted = self._best_successor()
         return wanted
-
-    def _waits(self, now: float) -> bool:
-        """Check whether an automatic transfer should keep waiting for large transactions."""
-        may_wait = self._has_large() and not self._consensus.is_witness
-        self._waits_since = (self._waits_since or now) if may_wait else 0.0
-        return self._waits_since > 0 and now - self._waits_since < _LARGE_SECONDS_MAX
 
     def _quicker_member(self) -> str:
         """Return the member that should lead because this one is slow, or ""."""

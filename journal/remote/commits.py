@@ -243,10 +243,6 @@ class _FragmentSender:
         self.entry_bytes_max = status.entry_bytes_max
         self.now_us = commits.clock.now_us
 
-    def route(self) -> object:
-        """Return a constant, because no fragment is lost when the route to the leader changes."""
-        return None
-
     def has_staged(self, txid: int, fragments_count: int) -> bool:
         """Return True, because the member waits for the storage views."""
         return True

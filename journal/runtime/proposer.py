@@ -2,14 +2,13 @@
 
     propose ─▶ leader? ──yes─▶ ProposalQueue
                  └─ no ─▶ Forwarder ─▶ the leader's `on_forward` ─▶ its ProposalQueue
-               larger than an entry ─▶ LargeTransaction ─▶ fragments, then the proposal, by either route
+               larger than an entry ─▶ LargeTransaction ─▶ FragmentSender: fragments, then the proposal, by either route
 
 Hot path: `propose` and the loop of `on_forward` run once per transaction.
 """
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import AsyncIterable, Callable, Iterable
 from functools import partial
@@ -24,6 +23,7 @@ from journal.raft.forwarding import Arrivals, Refusals, unpack
 from journal.raft.messages import Forward, ForwardedProposal, FrameId
 from journal.runtime.applier import Applier
 from journal.runtime.core import Core
+from journal.runtime.fragment_sender import FragmentSender
 
 logger = logging.getLogger(__name__)
 
@@ -35,6 +35,7 @@ class Proposer:
     """The entry point for the proposals of one replica, both local and forwarded."""
 
     def __init__(self, core: Core, applier: Applier) -> None:
+        self._core = core
         self._lifetime = core.lifetime
         self._loop = core.lifetime.loop
         self._settings = core.settings
@@ -209,7 +210,8 @@ class Proposer:
     def begin_large(self, txid: int, snapshot: int) -> LargeTransaction:
         """Start a large transaction, which sends its writes in fragments before its proposal."""
         settings = self._settings
-        large = LargeTransaction(self, txid, snapshot, settings.transaction_bytes_max, settings.bulk_keys_max)
+        sender = FragmentSender(self._core, self, txid)
+        large = LargeTransaction(sender, txid, snapshot, settings.transaction_bytes_max, settings.bulk_keys_max)
         large.is_view_flushing = self.is_view_flushing
         return large
 
@@ -220,12 +222,7 @@ class Proposer:
         await large.add(proposal.writes, proposal.locks)  # `commit` reports a refused fragment.
         callback(await large.commit(header))
 
-    # Implementation of `journal.proposals.large_transaction.Orderer`, used by `LargeTransaction`.
-
-    @property
-    def entry_bytes_max(self) -> int:
-        """Return the maximum size of a fragment's writes, in bytes."""
-        return self._settings.entry_bytes_max
+    # The steps that `FragmentSender` and the port for gateways combine.
 
     def now_us(self) -> int:
         """Return a timestamp from the hybrid clock."""
@@ -248,6 +245,7 @@ class Proposer:
 
         data = encode_fragment(fragment)
         if not self._consensus.is_leader:
+            self._applier.mark_active()  # The sender waits until this member has applied the fragment.
             self._forwarder.send_fragment(fragment, data, refused)
             return None
         self._queue.add(Waiting(data, None, refused))
@@ -270,23 +268,7 @@ class Proposer:
         This keeps a long transaction from being rejected only for its age. The result is `header.snapshot` if the
         transaction already conflicts or this node cannot rule out a conflict.
         """
-        # Only fragments that this node has applied can be checked. Waiting for the others is worthwhile if the snapshot
-        # is old, and pointless once they may have been lost with their leader.
-        route, deadline = self.route(), self._loop.time() + self._settings.unknown_after_seconds
-        while self._loop.time() < deadline:
-            if self.route() != route or not self._lacks_fragments_of_old(header):
-                break
-            await asyncio.sleep(self._settings.heartbeat_seconds)
         return await renew(self._machine.adjudicator, header, self._machine.staging.get(header.txid))
-
-    def _lacks_fragments_of_old(self, header: Proposal) -> bool:
-        """Check whether a transaction may become too old without a renewal, for which fragments are still to come."""
-        staged, adjudicator = self._machine.staging.get(header.txid), self._machine.adjudicator
-
-        # Half a window leaves time for the proposal to be ordered.
-        is_old = header.snapshot < max(adjudicator.commit_ts - self._settings.window_us // 2, adjudicator.floor)
-        applied_count = staged.fragments_count if staged else 0
-        return is_old and self._lifetime.running and applied_count < header.fragments
 
     def abandon(self, txid: int) -> None:
         """Queue an entry, after the fragments already queued, that discards the transaction's fragments."""

@@ -257,7 +257,6 @@ class Replica:
             own=settings.name,
             preferred=settings.leader_preferred,
             timeout_seconds=settings.transfer_seconds,
-            has_large=lambda: len(self.machine.staging) > 0,
         )
         self.forwarder = Forwarder(
             loop,

@@ -62,7 +62,6 @@ def pgbench(node: NodePlace, *arguments: str) -> subprocess.Popen[bytes]:
     return subprocess.Popen(
         [client("pgbench"), "-h", "127.0.0.1", "-p", str(node.pg_port), "-U", "postgres", *arguments, "postgres"],
         stdout=subprocess.DEVNULL,
-        stderr=subprocess.DEVNULL,
     )
 
 

@@ -50,9 +50,6 @@ class Sent:
     def now_us(self) -> int:
         return 1
 
-    def route(self) -> object:
-        return None
-
     async def enqueue_fragment(self, fragment: Fragment, refused: Callable[[Verdict], None]) -> Verdict | None:
         self.fragments.append(fragment)
         return None

@@ -98,32 +98,15 @@ async def load(node: SimulatedNode, seconds: float) -> bool:
     return (await node.replica.propose_large(header, slowly())).committed
 
 
-@pytest.mark.parametrize("has_waited_before", [False, True])
-def test_slow_leader_finishes_a_large_transaction_before_transferring_leadership(has_waited_before: bool) -> None:
-    """The transaction lasts longer than slow-disk detection takes, and a leadership transfer would lose it."""
-
-    async def story(stage: Stage) -> None:
-        old = await stage.started()
-        if has_waited_before:  # The disk recovers during that wait, so no transfer follows.
-            old.pace.seconds = SLOW_SECONDS
-            stage.cluster.loop.call_later(8, setattr, old.pace, "seconds", GOOD_SECONDS)
-            assert await load(old, 20)
-            await asyncio.sleep(60)
-            assert await stage.leader() is old
-        old.pace.seconds = SLOW_SECONDS
-        assert await load(old, 12)
-        await commits(stage, stage.others(old)[0], 12)
-        assert await stage.leader() is not old
-
-    play(story, 1)
-
-
-def test_slow_leader_does_not_wait_for_a_large_transaction_forever() -> None:
+@pytest.mark.parametrize("is_at_leader", [False, True])
+def test_a_large_transaction_survives_the_transfer_from_a_slow_leader(is_at_leader: bool) -> None:
     async def story(stage: Stage) -> None:
         old = await stage.started()
         old.pace.seconds = SLOW_SECONDS
-        assert not await load(old, 80)
+        loading = asyncio.ensure_future(load(old if is_at_leader else stage.others(old)[0], 30))
+        await asyncio.sleep(20)
         assert await stage.leader() is not old
+        assert await loading
 
     play(story, 1)
 

@@ -75,6 +75,8 @@ SILENT_SECONDS_MAX = 60.0
 """A process that has started is killed if it sends no heartbeat, or does not stop, within this time."""
 PAUSE_SECONDS = (0.1, 30.0)
 """The (first, longest) pause before a cluster that has failed is started again. Each failure doubles it."""
+NEEDED_PAUSE_SECONDS_MAX = 4.0
+"""The longest pause while a client or another member waits. The cause, such as a full disk, may end at any time."""
 FAILURES_HIDDEN = 2
 """Clients wait through the pauses after this many failures in a row. During later pauses they get an error."""
 HELD_MEMORY_FACTOR = 1.5
@@ -133,7 +135,7 @@ class _Cluster:
         caller_count: The number of callers that are inside `Supervisor.awake` or waiting in it.
         handing_over: Held by the one client that polls a full channel. Thousands would use all CPU time.
         due_at: When the cluster must run even if it has no client.
-        not_before: The end of the pause after a failure.
+        not_before, needed_not_before: The end of the pause after a failure, and its end if the node is needed.
     """
 
     identifier: str
@@ -143,6 +145,7 @@ class _Cluster:
     handing_over: asyncio.Lock = field(default_factory=asyncio.Lock)
     due_at: float = math.inf
     not_before: float = 0.0
+    needed_not_before: float = 0.0
     failures: int = 0
 
     @property
@@ -522,7 +525,9 @@ class Supervisor:
                 cluster.answer(refusal)
                 if not cluster.caller_count:
                     del self._clusters[cluster.identifier]
-            elif now >= (start_at := max(cluster.not_before, 0.0 if is_needed else cluster.due_at)):
+            elif now >= (
+                start_at := cluster.needed_not_before if is_needed else max(cluster.not_before, cluster.due_at)
+            ):
                 wanted.append(cluster)
             else:
                 times.append(start_at)
@@ -834,9 +839,12 @@ class Supervisor:
         if cluster.failures > FAILURES_HIDDEN:
             condition = self.condition(cluster.identifier).after_failures(has_had_clients=has_had_clients)
             self._set_condition(cluster.identifier, condition)
-        cluster.not_before = machine.monotonic() + pause
+        now = machine.monotonic()
+        cluster.not_before, cluster.needed_not_before = now + pause, now + min(pause, NEEDED_PAUSE_SECONDS_MAX)
         facts = {"cluster": cluster.identifier}
-        logger.error("cluster %s: %s; pausing for %g s", cluster.identifier, reason, pause, extra={"facts": facts})
+        logger.error(
+            "cluster %s: %s; pausing for up to %g s", cluster.identifier, reason, pause, extra={"facts": facts}
+        )
 
     async def _stop(self, cluster: _Cluster, *, moves_sessions: bool = False) -> None:
         """Tell a cluster's waiting callers if it may no longer run, and wait until its process has stopped."""

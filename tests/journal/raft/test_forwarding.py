@@ -26,7 +26,6 @@ from journal.raft.messages import Forward, Refusal, SideMessage
 from journal.runtime.replica import Replica
 from journal.settings import ReplicaSettings
 from tests.journal.cluster import PREFIX, Cluster, put, run, three
-from tests.journal.remote.test_client import until
 from tests.journal.simulated import Loss
 
 
@@ -242,63 +241,59 @@ def test_a_former_leaders_refusal_does_not_answer_the_retry(item: str) -> None:
     three(work, election_seconds_min=2.0, election_seconds_max=2.5)
 
 
-def test_a_fragment_that_is_refused_after_the_proposal_was_sent_gives_its_reason() -> None:
+def test_a_fragment_that_is_refused_during_commit_gives_its_reason() -> None:
     async def work(cluster: Cluster) -> None:
         follower, leader = (await cluster.followers())[0], await cluster.leader()
         frames, large = hold(leader, Forward), follower.begin_large(1, 0)
         assert await large.add([(PREFIX + b"key", b"x", 0)])
         deliver_fragment = await frames.get()
         verdict = asyncio.ensure_future(large.commit(Proposal(1, 0)))
-        deliver_proposal = await frames.get()
+        await asyncio.sleep(0)
         deliver_fragment()
         leader.queue.refuse(Verdict(Outcome.DISK_FULL))
-        deliver_proposal()
         assert (await verdict).outcome is Outcome.DISK_FULL
         assert follower.forwarder.fragment_bytes == 0
 
     three(work, election_seconds_min=2.0, election_seconds_max=2.5)
 
 
-def test_a_fragment_that_is_lost_with_its_leader_during_commit_gives_a_leader_change(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+@pytest.mark.parametrize("lost", ["first fragment", "later fragment", "proposal"])
+def test_a_large_transaction_repeats_what_is_lost_with_its_leader(lost: str) -> None:
     async def work(cluster: Cluster) -> None:
         follower, successor = await cluster.followers()
-        former = await cluster.leader()
-        hold(former, Forward)
-        proposals, large, route = hold(successor, Forward), follower.begin_large(1, 0), follower.proposer.route()
-        assert await large.add([(PREFIX + b"key", b"x", 0)])
+        former, large = await cluster.leader(), follower.begin_large(1, 0)
+        chunks: list[list[Write]] = [[(PREFIX + b"%d" % number, b"x", 0)] for number in range(3)]
+        arrived_count = {"first fragment": 0, "later fragment": 1, "proposal": 3}[lost]
+        for chunk in chunks[:arrived_count]:
+            assert await large.add(chunk)
+        assert (await follower.submit(put(2, 0, b"after the fragments"))).committed
 
-        async def renew_during_transfer(header: Proposal) -> int:
-            follower.applier.is_suspended = True  # It applies the new term's first entry after it has proposed.
-            former.members.transfer(successor.settings.name)
-            await until(lambda: follower.proposer.route() != route)
-            return header.snapshot
+        frames = hold(former, Forward)
+        verdict = asyncio.ensure_future(large.run(Proposal(1, 0), chunks[arrived_count:]))
+        await frames.get()
+        former.members.transfer(successor.settings.name)
 
-        monkeypatch.setattr(follower.proposer, "renewed", renew_during_transfer)
-        verdict = asyncio.ensure_future(large.commit(Proposal(1, 0)))
-        (await proposals.get())()
-        follower.applier.is_suspended = False
-        assert (await verdict).outcome is Outcome.NOT_LEADER
+        assert (await verdict).committed
+        await cluster.agree(2)
+        assert all(len(view.rows) == 4 for view in cluster.views.values())
+        assert not follower.forwarder.fragment_bytes
+        assert not len(follower.machine.staging)
 
     three(work, election_seconds_min=2.0, election_seconds_max=2.5)
 
 
-@pytest.mark.parametrize("is_applied", [True, False])
-def test_a_pause_aborts_a_large_transaction_only_if_a_fragment_is_missing(is_applied: bool) -> None:
+@pytest.mark.parametrize("is_heard", [True, False])
+def test_a_large_transaction_fails_only_if_its_fragments_keep_getting_lost(is_heard: bool) -> None:
     async def work(cluster: Cluster) -> None:
         follower, leader = (await cluster.followers())[0], await cluster.leader()
-        if not is_applied:
+        if not is_heard:
             hold(leader, Forward)
         large = follower.begin_large(1, 0)
         assert await large.add([(PREFIX + b"key", b"x", 0)])
-        if is_applied:
-            assert (await follower.submit(put(2, 0, b"after the fragment"))).committed
         follower.forwarder.expire(asyncio.get_running_loop().time() + 1)
-        await asyncio.sleep(0)
-        assert (await large.commit(Proposal(1, 0))).outcome is (Outcome.COMMITTED if is_applied else Outcome.NOT_LEADER)
+        assert (await large.commit(Proposal(1, 0))).outcome is (Outcome.COMMITTED if is_heard else Outcome.NOT_LEADER)
 
-    three(work, election_seconds_min=2.0, election_seconds_max=2.5)
+    three(work, election_seconds_min=2.0, election_seconds_max=2.5, unknown_after_seconds=10.0 if is_heard else 0.3)
 
 
 # ---- the forwarder in isolation ----
