@@ -1,4 +1,4 @@
-"""Notifications and logical decoding messages, which a transaction buffers as writes to numbered keys."""
+"""Notifications, logical decoding messages and the marks of sequences, which a transaction buffers as writes."""
 
 from __future__ import annotations
 
@@ -19,6 +19,8 @@ from storage.encoding.messages import (
     message_key,
     notification_key,
 )
+from storage.encoding.sequence_marks import MARKS_KEY, with_mark
+from storage.local.write_spill import in_memory
 
 if TYPE_CHECKING:
     from frontend.transaction.transaction import Transaction
@@ -75,6 +77,18 @@ def _put_message(transaction: Transaction, key: bytes, value: bytes) -> None:
         transaction.put(key, value, UNCHECKED)
     finally:
         transaction.read_only = read_only
+
+
+def add_sequence_mark(transaction: Transaction, mark: bytes) -> None:
+    """Record a value that was drawn from a shared range. It has no undo entry, as the value stays drawn."""
+    writes = in_memory(transaction.buffer.writes)
+    marks, _ = writes.get(MARKS_KEY, (b"", UNCHECKED))
+    writes[MARKS_KEY] = with_mark(marks, mark), UNCHECKED
+
+
+def observed_keys(transaction: Transaction) -> list[bytes]:
+    """Return the keys of the writes that nodes take from the event as they apply it."""
+    return notification_keys(transaction) + [MARKS_KEY] * (MARKS_KEY in transaction.buffer.writes)
 
 
 def notification_keys(transaction: Transaction) -> list[bytes]:

@@ -7,7 +7,7 @@ from itertools import islice
 from typing import TYPE_CHECKING
 
 from frontend.transaction import read_set
-from frontend.transaction.messages import notification_keys
+from frontend.transaction.messages import observed_keys
 from frontend.transaction.write_buffer import UNCHECKED
 from journal.event import Proposal, Provenance
 from journal.proposals.large_transaction import Chunk
@@ -38,10 +38,10 @@ def build_proposal(transaction: Transaction, provenance: Provenance, metadata: b
 def build_header(transaction: Transaction, provenance: Provenance) -> Proposal:
     """Build the proposal of a large transaction, whose writes are sent ahead of it (see `build_chunks`).
 
-    The only writes that it contains are notifications, so that their delivery does not have to search the chunks.
+    Its only writes are notifications and the marks of sequences, so that no node has to search the chunks for them.
     """
-    notifications = [(key, *transaction.buffer.writes[key]) for key in notification_keys(transaction)]
-    return _proposal(transaction, notifications, provenance)
+    observed = [(key, *transaction.buffer.writes[key]) for key in observed_keys(transaction)]
+    return _proposal(transaction, observed, provenance)
 
 
 def build_chunks(
@@ -53,12 +53,12 @@ def build_chunks(
     """
     chunk: list[tuple[bytes, bytes, int]] = [(METADATA_KEY, metadata, UNCHECKED)] if metadata else []
     size = 0
-    notifications = frozenset(notification_keys(transaction))
+    observed = frozenset(observed_keys(transaction))
     waiting = iter(transaction.buffer.writes.items())
     step = _CHUNK_STEP
     while some := list(islice(waiting, min(step, chunk_writes - len(chunk)))):
-        if notifications:
-            some = [item for item in some if item[0] not in notifications]
+        if observed:
+            some = [item for item in some if item[0] not in observed]
         chunk += [(key, value, kind) for key, (value, kind) in some]
         added = sum([len(key) + len(value) for key, (value, _) in some])
         size += added

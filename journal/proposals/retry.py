@@ -1,7 +1,7 @@
 """COMMIT retry: resubmits a proposal, for a bounded time, if it was rejected during a leader change.
 
 NOT_LEADER proves that the proposal is not in the log and never will be (journal/DESIGN.md). A retry therefore cannot
-commit it twice, and draining a leader fails no transaction. The sender of a large transaction has its own, longer retry.
+commit it twice, and draining a leader fails no transaction. A large transaction has its own, longer retry.
 """
 
 from __future__ import annotations

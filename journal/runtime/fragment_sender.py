@@ -13,15 +13,12 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Callable
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from journal.event import Fragment, Outcome, Proposal, Verdict
 from journal.proposals.pending import Callback
 from journal.raft.forwarding import REFUSALS
 from journal.runtime.core import Core
-
-if TYPE_CHECKING:
-    from journal.runtime.proposer import Proposer
 
 UNCONFIRMED_MAX = 32
 """The sender waits while it has this many fragments that this member has not applied."""
@@ -31,13 +28,24 @@ _RETRY_SECONDS = 0.05
 _NO_LEADER = Verdict(Outcome.NOT_LEADER, reason="no leader has accepted the rows of the transaction")
 
 
+class Steps(Protocol):
+    """The methods of `journal.runtime.proposer.Proposer` that a sender combines. None of them repeats anything."""
+
+    def route(self) -> object: ...
+    async def enqueue_fragment(self, fragment: Fragment, refused: Callback) -> Verdict | None: ...
+    def has_staged(self, txid: int, fragments_count: int) -> bool: ...
+    async def renewed(self, header: Proposal) -> int: ...
+    async def submit(self, proposal: Proposal) -> Verdict: ...
+    def abandon(self, txid: int) -> None: ...
+
+
 class FragmentSender:
     """Implements `journal.proposals.large_transaction.Orderer` on a member.
 
     The transaction fails with NOT_LEADER if fragments keep getting lost for `unknown_after_seconds`.
     """
 
-    def __init__(self, core: Core, proposer: Proposer, txid: int) -> None:
+    def __init__(self, core: Core, proposer: Steps, txid: int) -> None:
         self._lifetime = core.lifetime
         self._settings = core.settings
         self._machine = core.machine

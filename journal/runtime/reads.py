@@ -28,6 +28,7 @@ class Reads:
         barriers: Handles strong reads, both local ones and ReadIndex requests from peers.
         leases: The read leases that this member holds or has granted.
         affects_all: Checks whether a proposal may change what a read returns other than through the keys that it reads.
+        written_keys: Returns the keys under which reads find a proposal while it is in flight.
         closed: The closed timestamp.
         clock_watch: Checks this node's clock against the peers' clocks.
         lag: Histogram of the delay from an event's commit timestamp until it is applied on this node, by this host's
@@ -51,6 +52,7 @@ class Reads:
         self.closed = ClosedTimestamp(lambda: applier.index)
         self.leases = ReadLeases(core)
         self.affects_all: Callable[[Proposal], bool] = lambda proposal: False
+        self.written_keys: Callable[[Proposal], list[bytes]] = lambda proposal: [key for key, _, _ in proposal.writes]
         self._ordered = core.queue.ordered
         self._awaited: deque[tuple[int, int]] = deque(maxlen=ENTRIES_MAX)
         """(term, index) of the latest entries that all reads wait for."""
@@ -161,7 +163,7 @@ class Reads:
             proposals = self._proposals(term, each)
             if any(one.catalog_changes or one.fragments or self.affects_all(one) for one in proposals):
                 self._awaited.append((term, each))
-            written = [key for one in proposals for key, _, _ in one.writes]
+            written = [key for one in proposals for key in self.written_keys(one)]
             # A later writer would conflict with these locks.
             locked = [
                 REFERENCED + key if strength == LockStrength.KEY_SHARE else key

@@ -42,11 +42,13 @@ class Work:
     Attributes:
         sequence: The sequence whose values the statement returns, or "".
         name: The name of the table, column or batch that the statement creates, or "".
+        committed_max: The highest value of the sequence whose commit was acknowledged before the statement was sent.
     """
 
     sql: str
     sequence: str = ""
     name: str = ""
+    committed_max: int = 0
 
 
 class Allocations:
@@ -67,6 +69,7 @@ class Allocations:
         self._batch_rows = batch_rows
         self._draw_count_max = draw_count_max
         self._given: dict[str, dict[int, str]] = {"ticket": {}, "stub": {}}
+        self._committed_max = dict.fromkeys(self._given, 0)
         self.outcomes: dict[str, str] = {}
         self.drawn_count = 0
 
@@ -75,13 +78,13 @@ class Allocations:
         making = len(self.outcomes) < NAMES_MAX
         kind = chance.choices(("draw", "insert", "table", "column", "batch"), (5, 5, making, making, making))[0]
         if kind == "draw":
-            return Work(
-                f"SELECT nextval('ticket') FROM generate_series(1, {chance.randint(1, self._draw_count_max)})", "ticket"
-            )
+            sql = f"SELECT nextval('ticket') FROM generate_series(1, {chance.randint(1, self._draw_count_max)})"
+            return Work(sql, "ticket", committed_max=self._committed_max["ticket"])
         if kind == "insert":
             count = chance.choice((1, 1, 1, 40))
             rows = f"SELECT '{name}' FROM generate_series(1, {count})" if count > 1 else f"VALUES ('{name}')"
-            return Work(f"INSERT INTO stub (client) {rows} RETURNING id", "stub")
+            sql = f"INSERT INTO stub (client) {rows} RETURNING id"
+            return Work(sql, "stub", committed_max=self._committed_max["stub"])
         self.outcomes[name] = "refused"
         if kind == "table":
             return Work(f"CREATE TABLE {name} (id int PRIMARY KEY, v text UNIQUE, CHECK (id > 0))", name=name)
@@ -91,7 +94,7 @@ class Allocations:
         return Work(f"INSERT INTO pile {filling}", name=name)
 
     def done(self, work: Work, rows: Rows, where: str) -> None:
-        """Record that `work` was acknowledged with `rows`, and report any sequence value seen before."""
+        """Record that `work` was acknowledged with `rows`, and report any value that is repeated or too low."""
         if work.name:
             self.outcomes[work.name] = "committed"
         given = self._given.get(work.sequence, {})
@@ -100,7 +103,10 @@ class Allocations:
             self.drawn_count += 1
             if value in given:
                 self._violation(f"{where} gives {value} of {work.sequence}, which {given[value]} gave before")
+            elif value <= work.committed_max:
+                self._violation(f"{where} gives {value} of {work.sequence} after {work.committed_max} has committed")
             given[value] = where
+            self._committed_max[work.sequence] = max(self._committed_max[work.sequence], value)
 
     def refused(self, work: Work, sqlstate: str, where: str) -> None:
         """Check the SQLSTATE of a failed statement: fetching sequence values must never cause a conflict."""

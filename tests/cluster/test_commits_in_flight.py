@@ -35,6 +35,9 @@ SCHEMA = """
     CREATE TABLE counter (id int PRIMARY KEY, n int);
     INSERT INTO counter VALUES (1, 0), (2, 0);
     CREATE SEQUENCE s;
+    CREATE TABLE numbered (id serial, padding text);
+    CREATE FUNCTION number() RETURNS int LANGUAGE plpgsql
+        AS 'DECLARE n int; BEGIN INSERT INTO numbered DEFAULT VALUES RETURNING id INTO n; RETURN n; END';
     CREATE FUNCTION find(int) RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN (SELECT k FROM t WHERE id = $1); END';
     CREATE DOMAIN known AS int CHECK (find(VALUE) IS NOT NULL);
     ANALYZE
@@ -158,6 +161,35 @@ def test_state_outside_tables(regions: Regions, far_sql: str, near_sql: str) -> 
     cursor = [regions.far.execute(each) for each in far_sql.split("; ")][-1]
     expected = cursor.fetchall()[0][0] if cursor.description else 7
     assert value(regions.near, near_sql.format(expected)) == expected
+
+
+NEXT = "nextval('numbered_id_seq')"
+DRAWS = {
+    "insert": "INSERT INTO numbered DEFAULT VALUES RETURNING id",
+    "query": f"SELECT {NEXT} FROM generate_series(1, 3)",
+    "function": "SELECT number(), number()",
+    "block": "BEGIN ISOLATION LEVEL REPEATABLE READ; INSERT INTO numbered DEFAULT VALUES RETURNING id; END",
+    "savepoint": f"BEGIN; SAVEPOINT a; SELECT {NEXT} FROM generate_series(1, 3); ROLLBACK TO a; END",
+    "cursor": f"BEGIN; DECLARE c CURSOR FOR SELECT {NEXT} FROM generate_series(1, 3); FETCH ALL c; END",
+    "many keys": "INSERT INTO numbered (padding) SELECT '' FROM generate_series(1, 1500) RETURNING id",
+    "fragments": "INSERT INTO numbered (padding) SELECT repeat('x', 600) FROM generate_series(1, 1500) RETURNING id",
+    "forked worker": f"SELECT {NEXT} + 0 * length(upper(repeat('x', 9000000 + g))) FROM generate_series(1, 3) g",
+}
+
+
+@pytest.mark.parametrize("name", DRAWS)
+def test_sequence_values_are_in_the_order_of_the_commits(regions: Regions, name: str) -> None:
+    """The first rounds take the sequence over and open a shared range. The near region runs first and last."""
+    drawn: list[int] = []
+    for turn in range(3):
+        for connection, sql in [
+            (regions.near, DRAWS["insert"]),
+            (regions.far, DRAWS[name]),
+            (regions.near, DRAWS[name]),
+        ]:
+            cursors = [connection.execute(each, prepare=turn > 0) for each in sql.split("; ")]
+            drawn += [number for each in cursors if each.description for row in each for number in row]
+    assert drawn == sorted(set(drawn))
 
 
 @pytest.mark.parametrize("holder", ["transaction", "cursor", "shown", "exported"])

@@ -26,6 +26,7 @@ import msgspec
 from deploy.server.node.journal_adapters import JournalAdapter
 from frontend.session.state.transaction_block import TransactionBlock
 from frontend.sql.ddl.sequence_allocator import SequenceState
+from frontend.sql.ddl.shared_ranges import SharedRanges
 from journal.adjudication.adjudicator import Adjudicator
 from journal.adjudication.early_apply import EarlyApplyQueue
 from journal.adjudication.generations import Generations
@@ -527,6 +528,12 @@ MUTANTS: dict[str, Mutant] = {
     ),
     "sequence_row_kept": Mutant(
         "a node does not notice what others have reserved", SequenceState, "_take_row", _keep_the_row, 20, SQL
+    ),
+    "marks_ignored": Mutant(
+        "a node does not skip the values that others have committed", SharedRanges, "_note_marks", _nothing, 20, SQL
+    ),
+    "blocks_not_taken_over": Mutant(
+        "a reservation leaves other nodes their lower values", SequenceState, "_takes_over", _false, 20, SQL
     ),
     "skip_conflict_key": Mutant("one written key is not checked", Adjudicator, "_conflict_by_key", _skip_a_key),
     "judge_too_new": Mutant("the newest event counts as seen", Adjudicator, "judge", _judge_too_new),

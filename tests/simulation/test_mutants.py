@@ -25,6 +25,8 @@ SLOW = {
     "overstate_sleep",
     "reserve_from_memory",
     "sequence_row_kept",
+    "marks_ignored",
+    "blocks_not_taken_over",
     "vote_twice",
     "vote_for_any_candidate",
     "read_too_new",

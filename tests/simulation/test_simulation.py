@@ -120,9 +120,9 @@ def test_row_locks_of_a_region_survive_faults(first: int) -> None:
 @pytest.mark.fuzz
 @pytest.mark.timeout(600)
 def test_many_sequence_values() -> None:
-    """Three nodes under faults allocate sequence values with no duplicates and no 40001 errors.
+    """Three nodes under faults allocate sequence values in order, with no duplicates and no 40001 errors.
 
-    `Allocations` reports both problems. The test fetches 100,000 values in `make fuzz`, and 10,000 otherwise.
+    `Allocations` reports these problems. The test fetches 100,000 values in `make fuzz`, and 10,000 otherwise.
     """
     wanted = 100_000 if FUZZ else 10_000
     drawn, seed = 0, SEED

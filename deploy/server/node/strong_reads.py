@@ -20,6 +20,7 @@ from journal.event import FIRST_TABLE, RELATION_BYTES, Proposal, Verdict
 from journal.reads.in_flight import Accept
 from journal.runtime.reads import Reads
 from storage.encoding import keys, messages
+from storage.encoding.sequence_marks import MARKS_KEY, split_marks
 
 if TYPE_CHECKING:
     from journal.remote.client import JournalClient
@@ -47,12 +48,18 @@ def affects_all(proposal: Proposal) -> bool:
     return is_system and not is_reservation(proposal)
 
 
+def written_keys(proposal: Proposal) -> list[bytes]:
+    """Return the keys of a proposal, and one for each mark of a sequence, which nextval can skip without a wait."""
+    marks = [mark for key, value, _ in proposal.writes if key == MARKS_KEY for mark in split_marks(value)]
+    return [key for key, _, _ in proposal.writes if key != MARKS_KEY] + [MARKS_KEY + mark for mark in marks]
+
+
 class ReplicaReads:
     """Implements `frontend.evaluation.strong_reads.StrongReads` for a cluster member."""
 
     def __init__(self, reads: Reads) -> None:
         self._reads = reads
-        reads.affects_all = affects_all
+        reads.affects_all, reads.written_keys = affects_all, written_keys
 
     @property
     def path(self) -> str:

@@ -92,6 +92,7 @@ class Client:
         self.lock_wait = self.lock_wait_class(self.settings, self.context)
         retry = StatementRetry(services.row_locks, self.lock_wait, self.block, self.tasks, connection)
         self.context.sequences.lock = partial(self.context.sequence_functions.lock_for_use, self.tasks, retry.wait)
+        self.context.sequences.marks = self.context.sequence_functions
         self.throttle = Throttle(services, self.context, partial(clients_of, services))
         self.runner = self.runner_class(self, self.block, self.context, self.limits, retry, self.throttle)
         registry = services.transactions  # A process that has just started may not have polled yet.

@@ -7,9 +7,12 @@ from typing import TYPE_CHECKING
 from frontend.access.privileges import denied
 from frontend.errors import SqlError
 from frontend.transaction.locks import KEY_SHARE, UPDATE, LockConflict, MustRetry
+from frontend.transaction.messages import add_sequence_mark
 from journal.event import LockStrength
 from storage.catalog.objects import Sequence as SequenceRecord
 from storage.catalog.objects import is_temporary
+from storage.encoding.keys import successor
+from storage.encoding.sequence_marks import MARKS_KEY, decode_mark
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -89,6 +92,28 @@ class SessionSequenceFunctions:
             if not transaction.lock_manager.take_nowait(sequence_oid, transaction, KEY_SHARE):
                 tasks.run_here(wait(LockConflict(sequence_oid, KEY_SHARE)))
         return self.sequence_catalog(sequence_oid)
+
+    def last_slot_in_flight(self, range_id: bytes, *, may_wait: bool) -> int | None:
+        """Implement `frontend.sql.ddl.sequence_allocator.Marks`. The keys of commits in flight include their marks."""
+        guard = self._block.guard
+        if guard is None or guard.last is None or not guard.may_wait:
+            return -1
+        low = MARKS_KEY + range_id
+        high = successor(low)
+        found = guard.last.owner.writes(low, high, guard.last)
+        if not found or found[0][0].startswith(low):
+            return decode_mark(found[-1][0][len(MARKS_KEY) :])[1] if found else -1
+
+        # An entry with very many keys lists only their relations.
+        if not may_wait:
+            return None
+        guard.covering(low, high, self._block.newest_snapshot)
+        return -1
+
+    def add_mark(self, mark: bytes) -> None:
+        """Implement `frontend.sql.ddl.sequence_allocator.Marks`. A query without a transaction commits nothing."""
+        if (transaction := self._block.transaction) is not None:
+            add_sequence_mark(transaction, mark)
 
     def is_last_statement(self) -> bool:
         return self._block.statement.is_alone

@@ -9,6 +9,10 @@ node reserves the following values by overwriting that row. The proposal carries
 the other's block. No value is issued before its reservation is in the journal. ROLLBACK and crashes do not return
 values, which leaves gaps, as in PostgreSQL. A draining node returns its unused values.
 
+**Order.** With CACHE 1, only one node has blocks at a time. Another node *takes over* with a reservation that begins a
+new epoch (see setval), so its values are greater than all earlier ones. If the first node then needs a value again,
+it opens a range that both share (`frontend.sql.ddl.shared_ranges`). With a larger CACHE, each node has its own blocks.
+
 **Waiting.** The next block is reserved when half of the current block is used. If the reservation completes too late,
 and for a node's first value, nextval blocks, however deeply it is nested in an expression
 (`frontend.offload.tasks.TaskRunner`). A block that lasts less than a second doubles the size of the next one, so that
@@ -40,14 +44,17 @@ from functools import partial
 from typing import Any, NamedTuple, Protocol
 
 import msgspec
+from msgspec.structs import replace
 
 from frontend.errors import SqlError
+from frontend.sql.ddl.shared_ranges import Announcement, SharedRange, SharedRanges, View
 from frontend.transaction.commit_errors import refusal
 from frontend.transaction.proposer import Proposer
-from journal.event import LockStrength, Outcome, Proposal, Verdict, WriteKind
+from journal.event import LockStrength, Outcome, Proposal, Verdict, Write, WriteKind
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import FIRST_TEMPORARY_OID, SEQUENCE_STORAGE_ID, Sequence, is_temporary
 from storage.encoding import keys
+from storage.encoding.sequence_marks import ANNOUNCEMENTS_PREFIX, RANGE_ID, encode_mark
 
 BLOCK_MIN = 32
 BLOCK_MAX = 65_536
@@ -73,6 +80,8 @@ _RECALL_KEY = _PREFIX + _KEY.pack(0, 0)
 """Holds the key of the state row whose newest block its node should give back."""
 ATTEMPTS_MAX = 100
 """Maximum number of consecutive retries of a reservation that conflicts with other nodes."""
+_TAKEOVERS_MAX = 1 << 16
+"""A takeover adds 1 to the epoch. That of a setval is a transaction ID, which is much further from the last one."""
 
 _NOT_WRITTEN = frozenset({Outcome.CONFLICT, Outcome.TOO_OLD, Outcome.GIVEN_UP})
 """Outcomes for which the row was not written. The write is retried from the row's current state."""
@@ -90,7 +99,7 @@ class StoredPosition(NamedTuple):
     Attributes:
         last: The last reserved value.
         is_called: Whether `last` may already have been issued.
-        epoch: Identifies the most recent setval or invalidation; 0 if there was none.
+        epoch: Identifies the most recent setval, invalidation or takeover; 0 if there was none.
     """
 
     last: int
@@ -106,7 +115,7 @@ class ValueBlock(NamedTuple):
 
 
 class ValueRun(NamedTuple):
-    """`length` consecutive sequence values starting at `first`, handed to a forked worker for its nextval calls.
+    """`length` sequence values from `first` on, `increment` apart, handed to a forked worker for its nextval calls.
 
     `mark` records the sequence's state at that time, to determine later whether unused values can be returned.
     """
@@ -150,7 +159,9 @@ def position_in(sequence: Sequence, row: bytes | None) -> StoredPosition:
 
 def is_reservation(proposal: Proposal) -> bool:
     """Check whether a proposal only reserves a block of values, which leaves the blocks of other nodes valid."""
-    if len(proposal.writes) != 1 or len(proposal.locks) != 1:
+    if not 1 <= len(proposal.writes) <= 2 or len(proposal.locks) != 1:
+        return False
+    if len(proposal.writes) == 2 and not proposal.writes[1][0].startswith(ANNOUNCEMENTS_PREFIX):
         return False
     (key, value, _), (used, _) = proposal.writes[0], proposal.locks[0]
     is_use = key.startswith(_PREFIX) and used[: -_KEY.size] == key and bool(value)
@@ -167,20 +178,17 @@ class _NoValues(Exception):
     """The node has no reserved value left, and the caller has not allowed waiting."""
 
 
-class StateRows(Protocol):
-    """Reads the state rows of sequences, as `storage.mvcc.store.VersionedStore` does."""
+class Marks(Protocol):
+    """How a session's transaction keeps the order of a shared range (`frontend.sql.ddl.shared_ranges`)."""
 
-    def version_if_changed(self, key: bytes, since: int, newest: int) -> tuple[int, bytes] | None: ...
+    def last_slot_in_flight(self, range_id: bytes, *, may_wait: bool) -> int | None:
+        """Return the highest mark of the commits that the snapshot includes and this node has yet to apply, or -1.
 
+        Return None if that takes a wait, and `may_wait` is false.
+        """
 
-class View(Protocol):
-    """The part of the node's storage view that the allocator reads."""
-
-    @property
-    def store(self) -> StateRows: ...
-
-    @property
-    def snapshot(self) -> int: ...
+    def add_mark(self, mark: bytes) -> None:
+        """Have the transaction commit a mark."""
 
 
 class Node(Protocol):
@@ -242,7 +250,9 @@ class SequenceState:
         self._known_through = -1
         self._own_ts = -1  # Commit timestamp of the row that ends this node's run.
         self._exact_ts = 0  # Commit timestamp of a row after which no node has unused values.
-        self._has_issued = False  # Whether `_last` is a value of the current epoch.
+        self._has_issued = False  # Whether `_last` was issued after the most recent setval or invalidation.
+        self._is_contested = False  # Whether the current block is a single value, taken back from another node.
+        self._needed_count = 0  # The size of a block that a setval needs for this node alone.
         self._in_run = True
         self._before_run = self._stored
         self._last, self._is_called, _ = self._stored
@@ -267,7 +277,15 @@ class SequenceState:
             self._left = 0
             self._spare = None
             self._own_ts = -1
-            self._has_issued = False
+            self._has_issued &= 0 < self._stored.epoch - epoch < _TAKEOVERS_MAX
+
+    def _range_id(self, epoch: int) -> bytes:
+        return RANGE_ID.pack(self.definition.oid, self.definition.generation, epoch)
+
+    def _shared_range(self) -> SharedRange | None:
+        """Return the range from which this node draws together with others, if there is one. Call `_refresh` first."""
+        shared = self._allocator.ranges.find(self._range_id(self._stored.epoch))
+        return shared if shared is not None and shared.announced.increment == self.definition.increment else None
 
     @property
     def is_exact(self) -> bool:
@@ -299,6 +317,7 @@ class SequenceState:
         done: Callable[[Verdict | None], None],
         repeated: frozenset[Outcome] = _RETRYABLE,
         is_use: bool = True,
+        announced: list[Write] | None = None,
         attempt: int = 0,
     ) -> None:
         """Propose the state row that `make` derives from the current one, and retry on conflict.
@@ -307,6 +326,7 @@ class SequenceState:
             done: Called with the final verdict, or with None if `make` returns nothing to write.
             repeated: The outcomes that cause a retry.
             is_use: Whether an ALTER SEQUENCE that is in progress must notice the write.
+            announced: Further writes, which `make` may replace.
         """
         self._refresh()
         position = make()
@@ -317,11 +337,12 @@ class SequenceState:
         txid = self._allocator.node.next_transaction_id()
         # Use the snapshot at which the row was read, so that any later write to it is a conflict.
         locks = [(usage_key(self.definition, self._stored.epoch), int(LockStrength.EXCLUSIVE))] if is_use else []
-        proposal = Proposal(txid, self._known_through, [(self.key, _encode(position), int(kind))], locks=locks)
+        writes = [(self.key, _encode(position), int(kind)), *(announced or ())]
+        proposal = Proposal(txid, self._known_through, writes, locks=locks)
 
         def decided(verdict: Verdict) -> None:
             if verdict.outcome in repeated and attempt < ATTEMPTS_MAX:
-                self._write(make, done, repeated, is_use, attempt + 1)
+                self._write(make, done, repeated, is_use, announced, attempt + 1)
             else:
                 done(verdict)
 
@@ -330,23 +351,24 @@ class SequenceState:
     def redefine(self, definition: Sequence) -> None:
         """Switch to a new definition, committed or not. Release unused values if it changes which values follow."""
         before, self.definition = self.definition, definition
-        if _options(before) != _options(definition):
-            self._left = 0
-            self._spare = None
+        is_behind = definition.cache == 1 < before.cache and not self.is_exact  # Other nodes have later blocks.
+        if _options(before) != _options(definition) or is_behind:
+            self._give_up_values()
             self._has_ended = False
+
+    def _give_up_values(self) -> None:
+        self._left, self._spare = 0, None
+        self._allocator.ranges.leave(self._range_id(self._stored.epoch))
 
     # ── issuing values ─────────────────────────────────────────────────────────────────────────────────────────────
 
-    def next_value(self, task: SuspendableTask | None) -> int:
-        """Return the next value, waiting for a reservation if necessary. Hot path.
-
-        Raises:
-            SqlError: 2200H at the end of a sequence that does not cycle.
-            _NoValues: It would have to wait, and `task` is None.
-        """
+    def next_value(self) -> int:
+        """Return the next value of this node's own blocks, or raise _NoValues. Hot path."""
         self._refresh()
         if not self._left:
-            self._refill(task)
+            if self._spare is None:
+                raise _NoValues
+            self._take(self._spare)
         value = self._last = self._next
         self._is_called = True
         self._next = value + self.definition.increment
@@ -355,15 +377,31 @@ class SequenceState:
             self._reserve()
         return value
 
-    def next_run(self, count: int, task: SuspendableTask | None) -> ValueRun:
-        """Take at least one and at most `count` consecutive values, suspending `task` if none is reserved yet."""
-        first = self.next_value(task)
+    def next_run(self, count: int, task: SuspendableTask | None, marks: Marks) -> ValueRun:
+        """Take at least one and at most `count` values, suspending `task` if none is reserved yet.
+
+        Raises:
+            SqlError: 2200H at the end of a sequence that does not cycle.
+            _NoValues: It would have to wait, and `task` is None.
+        """
+        if not self.has_values(1) and (shared := self._refill(task, marks)) is not None:
+            return self._next_shared_run(shared, count, marks)
+        first = self.next_value()
         increment = self.definition.increment
         more = min(count - 1, self._left)
         self._last += more * increment
         self._next += more * increment
         self._left -= more
         return ValueRun(first, 1 + more, increment, self._mark())
+
+    def _next_shared_run(self, shared: SharedRange, count: int, marks: Marks) -> ValueRun:
+        """Take values from a shared range. They are never taken back, because a mark may have covered them."""
+        announced, slots = shared.announced, shared.take(count)
+        marks.add_mark(encode_mark(announced.range_id, slots[-1]))
+        self._last, self._is_called, self._has_issued = announced.value_of(slots[-1]), True, True
+        if shared.is_running_out and not self._in_flight and not self._has_ended:
+            self._reserve()
+        return ValueRun(announced.value_of(slots[0]), len(slots), shared.stride * announced.increment, ())
 
     def _mark(self) -> tuple[Any, ...]:
         return self._next, self._left, self._stored.epoch, _options(self.definition)
@@ -384,23 +422,53 @@ class SequenceState:
         self._refresh()
         return self._left >= count
 
-    def _refill(self, task: SuspendableTask | None) -> None:
-        """Start the next block, waiting for its reservation if necessary."""
-        self._refused = None
-        while not self._left:
-            if self._spare is not None:
-                self._take(self._spare)
-            elif task is None:
+    def has_shared_values(self, count: int, marks: Marks) -> bool:
+        """Check the same for `next_run` and a shared range."""
+        try:
+            shared = self._ordered_range(marks, may_wait=False)
+        except _NoValues:
+            return False
+        return shared is not None and shared.left_count >= count
+
+    def _ordered_range(self, marks: Marks, *, may_wait: bool) -> SharedRange | None:
+        """Return the shared range, advanced past all commits in the session's snapshot.
+
+        Raises:
+            _NoValues: That takes a wait, and `may_wait` is false.
+        """
+        while (shared := self._shared_range()) is not None:
+            slot = marks.last_slot_in_flight(shared.announced.range_id, may_wait=may_wait)
+            if slot is None:
                 raise _NoValues
-            elif self._has_ended:
+            shared.skip_past(slot)
+
+            # The range may have ended during a wait.
+            self._refresh()
+            if self._shared_range() is shared:
+                break
+        return shared
+
+    def _refill(self, task: SuspendableTask | None, marks: Marks) -> SharedRange | None:
+        """Wait until a shared range has a value, and return it, or until this node has a block of its own."""
+        self._refused = None
+        while True:
+            shared = self._ordered_range(marks, may_wait=task is not None)
+            if self._left or self._spare is not None:
+                return None
+            if shared is not None and shared.left_count:
+                return shared
+
+            if task is None:
+                raise _NoValues
+            if self._has_ended:
                 raise _end_reached(self.definition)
-            elif self._refused is not None:
+            if self._refused is not None:
                 raise self._refused
-            elif not self._in_flight:
-                self._reserve()
-            else:
+            if self._in_flight:
                 _wait(task, self._waiting)
-                self._refresh()
+            else:
+                self._reserve()
+            self._refresh()
 
     def _take(self, block: ValueBlock) -> None:
         self._next, self._left = block
@@ -408,33 +476,100 @@ class SequenceState:
         self._in_run = self._has_issued = True
         now = self._allocator.clock()
         seconds, self._began = now - self._began, now
-        if seconds < BLOCK_SECONDS_MIN:
-            self._block_count = min(self._block_count * 2, BLOCK_MAX)
-        elif seconds > BLOCK_SECONDS_MAX:
-            self._block_count = max(self._block_count // 2, BLOCK_MIN)
+        self._block_count = _next_size(self._block_count, seconds)
         self._left_min = self._block_count >> 1 if block.length > 1 else 0  # the last values go to any node
 
+    # ── reserving values ───────────────────────────────────────────────────────────────────────────────────────────
+
     def _reserve(self) -> None:
-        """Reserve this node's next block."""
+        """Start to reserve values: in a shared range if other nodes are drawing ordered values too, else in a block."""
+        self._refresh()
+        others: list[int] = []
+        if self._takes_over and not self._needed_count:
+            range_id = self._range_id(self._stored.epoch)
+            others = self._allocator.ranges.other_members(range_id, is_contested=self._has_issued)
+        if not (others and self._reserve_shared(others)):
+            self._reserve_block()
+
+    @property
+    def _takes_over(self) -> bool:
+        """Check whether a reservation must end the values of other nodes, which may be lower than its own."""
+        return self.definition.cache == 1 and self._row_ts not in (0, self._own_ts, self._exact_ts)
+
+    def _reserve_shared(self, others: list[int]) -> bool:
+        """Extend this node's range, or open one with other members. Return False if too few values are left."""
+        definition, stored, shared = self.definition, self._stored, self._shared_range()
+        members = (self._allocator.ranges.enter(), *others)
+
+        # The size follows the rate of use, like that of a block.
+        count = BLOCK_MIN
+        if shared is not None:
+            seconds = (self._view.snapshot - shared.announced_us) / 1e6
+            count = _next_size(shared.announced.added_count // shared.stride, seconds)
+        block = next_value_block(definition, stored, max(count, BLOCK_MIN) * len(members))
+        if block is None or block.length < len(members):
+            return shared is not None and shared.left_count > 0  # The node first uses up what it has.
+
+        # A range has no gap, so it cannot continue after a cycle, or after a block of a node that does not share.
+        last = None if shared is None else shared.announced
+        if last is not None and len(last.members) == len(members) and block.first == last.value_of(last.slots_count):
+            epoch = stored.epoch
+            announced = replace(last, slots_count=last.slots_count + block.length, added_count=block.length)
+        else:
+            epoch = stored.epoch + 1
+            announced = self._opening(epoch, members, block)
+
+        # The announcement takes effect in `SharedRanges`. After a conflict, a waiting session decides anew.
+        def done(verdict: Verdict | None) -> None:
+            assert verdict is not None
+            self._in_flight = False
+            if not verdict.committed and verdict.outcome not in _RETRYABLE:
+                self._refused = _refusal(verdict)
+            _call(self._waiting)
+
+        self._in_flight = True
+        self._write(lambda: _end(definition, block, epoch), done, frozenset(), True, [announced.write()])
+        return True
+
+    def _opening(self, epoch: int, members: tuple[int, ...], block: ValueBlock) -> Announcement:
+        increment = self.definition.increment
+        return Announcement(self._range_id(epoch), members, block.first, increment, block.length, block.length)
+
+    def _reserve_block(self) -> None:
+        """Reserve the next block for this node alone."""
         self._in_flight = True
         block: ValueBlock | None = None
         base = self._stored
         definition = self.definition
-        follows = False
+        announced: list[Write] = []
+        epoch = 0
+        follows = is_contested = False
 
         def make() -> StoredPosition | None:
-            nonlocal block, base, definition, follows
+            nonlocal block, base, definition, epoch, follows, is_contested
             if block is not None:
                 # The values that follow a setval belong to the next caller of nextval, which may be on another node.
                 if base.epoch != self._stored.epoch:
                     return None
                 # This is a retry after a conflict with another node. Larger blocks conflict less often.
                 self._block_count = min(self._block_count * 2, BLOCK_MAX)
-            definition = self.definition
+            definition, takes_over = self.definition, self._takes_over
             follows = self._row_ts == self._own_ts
             base = self._stored if self._left else self.position
-            block = next_value_block(definition, base, max(self._block_count, min(definition.cache, BLOCK_MAX)))
-            return None if block is None else _end(definition, block, base.epoch)
+
+            # Nodes that draw in turn, but too rarely to share, would each waste a block for every value.
+            is_contested = takes_over and self._has_issued and not self._needed_count and not self._shared_range()
+            count = min(max(self._block_count, definition.cache, self._needed_count), BLOCK_MAX)
+            block = next_value_block(definition, base, 1 if is_contested else count)
+            if block is None:
+                return None
+
+            # A node that loses its blocks finds in the announcement with whom to share.
+            epoch = base.epoch + takes_over
+            announced[:] = (
+                [self._opening(epoch, (self._allocator.ranges.enter(),), block).write()] if takes_over else []
+            )
+            return _end(definition, block, epoch)
 
         def done(verdict: Verdict | None) -> None:
             self._in_flight = False
@@ -442,8 +577,8 @@ class SequenceState:
                 self._has_ended = block is None
             elif verdict.committed:
                 self._refresh()
-                if base.epoch == self._stored.epoch:
-                    self._own_ts = verdict.commit_ts
+                if epoch == self._stored.epoch:
+                    self._own_ts, self._is_contested, self._needed_count = verdict.commit_ts, is_contested, 0
                     if not follows:
                         self._before_run = base
                         self._in_run = False
@@ -453,7 +588,7 @@ class SequenceState:
                 self._refused = _refusal(verdict)
             _call(self._waiting)
 
-        self._write(make, done)
+        self._write(make, done, _RETRYABLE, True, announced)
 
     def release_unused(self, done: Callable[[], None]) -> None:
         """Release the values that this node reserved but did not issue, to avoid a gap, and then call `done`.
@@ -476,9 +611,11 @@ class SequenceState:
     def leave_block_before(self, drawn: int, value: int) -> bool:
         """Give up this node's block if other nodes have values between its last, `drawn`, and `value`. Return if so."""
         end, top = self._last + self._left * self.definition.increment, self.position.last
-        is_crossing = self._has_issued and drawn == self._last != top and not self._reaches(end, value)
+        may_have_others = self._last != top or self._is_contested or self._shared_range() is not None
+        is_crossing = self._has_issued and drawn == self._last and may_have_others and not self._reaches(end, value)
         if is_crossing:
-            self._left, self._spare = 0, None
+            self._give_up_values()
+            self._needed_count = (value - drawn) // self.definition.increment + 1
         return is_crossing
 
     def set_value(self, value: int, is_called: bool, has_drawn: bool, done: Callable[[SqlError | None], None]) -> None:
@@ -499,7 +636,7 @@ class SequenceState:
             nonlocal skips, keeps_block
             last, was_called, current_epoch = self.position
             skips = is_forward and (has_drawn or own_count > 0) and was_called and self._reaches(last, following)
-            keeps_block = skips and current_epoch == epoch and self._row_ts == row_ts
+            keeps_block = skips and current_epoch == epoch and self._row_ts == row_ts and self.definition.cache > 1
             return (last, True) if skips else (value, is_called)
 
         def written(verdict: Verdict) -> None:
@@ -529,7 +666,7 @@ class SequenceState:
         self, epoch: int, position: Callable[[], tuple[int, bool]], done: Callable[[Verdict], None], *, is_use: bool
     ) -> None:
         def make() -> StoredPosition:
-            self._left, self._spare = 0, None  # a value that is issued from now on would not be counted
+            self._give_up_values()  # a value that is issued from now on would not be counted
             return StoredPosition(*position(), epoch)
 
         def decided(verdict: Verdict | None) -> None:
@@ -558,6 +695,13 @@ def next_value_block(definition: Sequence, position: StoredPosition, count: int)
         first = low if increment > 0 else high
     left = (high - first if increment > 0 else first - low) // abs(increment) + 1
     return ValueBlock(first, max(1, min(count, left // SHARE_MAX)))
+
+
+def _next_size(count: int, seconds: float) -> int:
+    """Return how many values to reserve for a node whose last `count` values have lasted for `seconds`."""
+    if seconds < BLOCK_SECONDS_MIN:
+        return min(count * 2, BLOCK_MAX)
+    return max(count // 2, BLOCK_MIN) if seconds > BLOCK_SECONDS_MAX else count
 
 
 def _end(definition: Sequence, block: ValueBlock, epoch: int) -> StoredPosition:
@@ -613,6 +757,9 @@ class SequenceAllocator:
     Args:
         node: The backend.
         clock: A monotonic clock, in seconds.
+
+    Attributes:
+        ranges: The values that this node shares with others.
     """
 
     def __init__(self, node: Node, clock: Callable[[], float] = time.monotonic) -> None:
@@ -620,9 +767,11 @@ class SequenceAllocator:
         self.clock = clock
         self._states: dict[tuple[int, int], SequenceState] = {}
         self._polled_ts = node.view.snapshot
+        self.ranges = SharedRanges(node.view, lambda: node.next_transaction_id())
 
     def poll(self) -> None:
         """Give back a block that another node has recalled. Call this once a second."""
+        self.ranges.poll()
         view, since = self.node.view, self._polled_ts
         self._polled_ts = view.snapshot
         recall = view.store.version_if_changed(_RECALL_KEY, since, view.snapshot) if self._states else None
@@ -691,11 +840,11 @@ class TemporarySequence:
         self.definition = definition
         self.position = _first_position(definition)
 
-    def next_value(self, task: SuspendableTask | None) -> int:
+    def next_value(self) -> int:
         """Return the next value."""
-        return self.next_run(1, task).first
+        return self.next_run(1).first
 
-    def next_run(self, count: int, task: SuspendableTask | None) -> ValueRun:
+    def next_run(self, count: int, task: SuspendableTask | None = None, marks: Marks | None = None) -> ValueRun:
         """Take at least one and at most `count` consecutive values. This never waits."""
         definition = self.definition
         block = next_value_block(definition, self.position, count)
@@ -716,6 +865,10 @@ class TemporarySequence:
         """Return True: a temporary sequence never waits."""
         return True
 
+    def has_shared_values(self, count: int, marks: Marks) -> bool:
+        """Return False: no other node draws from it."""
+        return False
+
     def set_value(self, value: int, is_called: bool, has_drawn: bool, done: Callable[[SqlError | None], None]) -> None:
         """Perform setval, and call `done` with None."""
         self.position = StoredPosition(value, is_called)
@@ -732,11 +885,14 @@ class SessionSequences:
     Attributes:
         lock: Called with (OID, catalog) before the session writes a sequence's row. It waits for DDL on the sequence,
             and returns the catalog to use then.
+        marks: The session's transaction, which the session sets before it draws.
     """
+
+    marks: Marks
 
     __slots__ = (
         "_allocator", "_first_private_oid", "_last", "_redrawn", "_task", "_temporary", "_values", "drawn", "lock",
-        "setval_count",
+        "marks", "setval_count",
     )  # fmt: skip
 
     def __init__(self, allocator: SequenceAllocator, task: SuspendableTask) -> None:
@@ -781,13 +937,13 @@ class SessionSequences:
         state = self._allocator.state(definition) if oid < self._first_private_oid else self.state(definition)
         if self.drawn is None:
             try:
-                value = state.next_value(None)
+                value = state.next_value()
             except _NoValues:
                 return self.next_run(oid, 1, catalog).first
         else:
-            if not state.has_values(1):
+            if not (state.has_values(1) or state.has_shared_values(1, self.marks)):
                 self._task.abandon_attempt()
-            run = state.next_run(1, self._task)
+            run = state.next_run(1, self._task, self.marks)
             value = run.first
             self.drawn.append(partial(state.take_back, 1, run.mark))
         self._values[oid] = value
@@ -797,10 +953,10 @@ class SessionSequences:
     def next_run(self, oid: int, count: int, catalog: Catalog) -> ValueRun:
         """Return up to `count` values of nextval(oid) for a forked worker, which later reports back with `used`."""
         try:
-            run = self.state(_definition(oid, catalog)).next_run(count, None)
+            run = self.state(_definition(oid, catalog)).next_run(count, None, self.marks)
         except _NoValues:
             for definition in self._generations(oid, catalog):
-                run = self.state(definition).next_run(count, self._task)
+                run = self.state(definition).next_run(count, self._task, self.marks)
         self._values[oid] = run.first + (run.length - 1) * run.increment
         self._last = oid
         return run
@@ -824,7 +980,8 @@ class SessionSequences:
 
     def has_values(self, oid: int, count: int, catalog: Catalog) -> bool:
         """Check whether nextval(oid) can be called `count` times without waiting."""
-        return self.state(_definition(oid, catalog)).has_values(count)
+        state = self.state(_definition(oid, catalog))
+        return state.has_values(count) or state.has_shared_values(count, self.marks)
 
     def current_value(self, oid: int, catalog: Catalog) -> int:
         """Return currval(oid). Raise 55000 before this session's first nextval on the sequence."""

@@ -45,6 +45,7 @@ from frontend.sql.planner.optimizer import plan as plan_statement
 from frontend.sql.planner.statistics import Statistics
 from frontend.sql.system_catalog import registry as system_registry
 from frontend.transaction.commit_errors import refusal
+from frontend.transaction.messages import add_sequence_mark
 from frontend.transaction.proposals import build_proposal
 from frontend.transaction.transaction import Transaction
 from frontend.types.registry import text_encoder
@@ -108,8 +109,8 @@ class Node:
         for proposal, callback in held:
             callback(self.decide(proposal))
 
-    def decide(self, proposal: Proposal) -> Verdict:
-        verdict = self.adjudicator.judge(proposal, self.view.frontier.commit_ts + 1000)
+    def decide(self, proposal: Proposal, pause_us: int = 1000) -> Verdict:
+        verdict = self.adjudicator.judge(proposal, self.view.frontier.commit_ts + pause_us)
         if verdict.outcome is Outcome.COMMITTED:
             position, timestamp = verdict.position, verdict.commit_ts
             self.view.apply(
@@ -136,7 +137,18 @@ class TestSession:
         self.base: Catalog = node.view.catalogs.first
         self.in_block = False
         self.marks: list[Any] = []
-        self.sequences = node.sequences.session(self)
+        self.draw_from(node.sequences)
+
+    def draw_from(self, allocator: SequenceAllocator) -> None:
+        """Take the values of sequences from an allocator, which may stand for another node."""
+        self.sequences = allocator.session(self)
+        self.sequences.marks = self
+
+    def last_slot_in_flight(self, range_id: bytes, *, may_wait: bool) -> int:
+        return -1  # This node applies each commit immediately.
+
+    def add_mark(self, mark: bytes) -> None:
+        add_sequence_mark(self.transaction, mark)
 
     # ── DdlEnvironment ─────────────────────────────────────────────────────────────────────────────────────────────
 

@@ -45,7 +45,7 @@ def test_a_restart_never_repeats_a_value(tmp_path: Path) -> None:
     session.execute("create sequence s")
     last = values(session, 5)[-1]
     node.sequences = SequenceAllocator(node)
-    session.sequences = node.sequences.session(session)
+    session.draw_from(node.sequences)
     assert values(session, 1)[0] > last
 
 
@@ -58,10 +58,10 @@ def test_draining_node_returns_unused_values(session: TestSession) -> None:
         node.sequences.release_unused(lambda returned=returned: returned.append(True))  # type: ignore[misc]
         assert returned == [True]
         node.sequences = SequenceAllocator(node)
-        session.sequences = node.sequences.session(session)
+        session.draw_from(node.sequences)
     values(session, 1)
     other = TestSession(node)
-    other.sequences = SequenceAllocator(node).session(other)
+    other.draw_from(SequenceAllocator(node))
     (theirs,) = values(other, 1)
     node.sequences.release_unused(list)
     assert values(session, 1)[0] > theirs
@@ -82,7 +82,7 @@ def test_nodes_on_one_journal_never_return_the_same_value(session: TestSession) 
     sessions = [session]
     for _ in range(2):
         other = TestSession(node)
-        other.sequences = SequenceAllocator(node).session(other)
+        other.draw_from(SequenceAllocator(node))
         sessions.append(other)
     given: list[int] = []
     for turn in range(200):
@@ -95,7 +95,7 @@ def test_reservation_starts_from_the_sequence_row_that_it_read(session: TestSess
     """Race between two regions: a node computes a block from stale state and proposes it after another's commit."""
     node = session.node
     other = TestSession(node)
-    other.sequences = SequenceAllocator(node).session(other)
+    other.draw_from(SequenceAllocator(node))
     assert values(session, 1) == [1]  # both allocators have now cached the sequence
     assert values(other, 1) == [BLOCK_MIN + 1]
     first, second = values(session, 5 * BLOCK_MIN), values(other, 5 * BLOCK_MIN)
@@ -105,7 +105,7 @@ def test_reservation_starts_from_the_sequence_row_that_it_read(session: TestSess
 def test_setval_takes_effect_on_all_nodes_immediately(session: TestSession) -> None:
     node = session.node
     other = TestSession(node)
-    other.sequences = SequenceAllocator(node).session(other)
+    other.draw_from(SequenceAllocator(node))
     values(session, 1)
     values(other, 1)
     session.execute("select setval('s', 5000)")
@@ -122,6 +122,8 @@ def test_a_step_forward_on_one_node_repeats_no_value_of_another(session: TestSes
     for steps in itertools.product(itertools.product(range(2), (0, 9, 40)), repeat=4):
         session.sequences.set_value(oid, 1 if increment > 0 else -1, False, catalog := session.catalog)
         users, given = [SequenceAllocator(session.node).session(session) for _ in range(2)], list[int]()
+        for user in users:
+            user.marks = session
         for number, count in steps:
             user = users[number]
             first = user.next_value(oid, catalog)
@@ -137,7 +139,7 @@ def test_a_step_forward_on_one_node_repeats_no_value_of_another(session: TestSes
 def test_setval_ends_a_reservation_that_another_node_makes_in_advance(session: TestSession) -> None:
     node = session.node
     other = TestSession(node)
-    other.sequences = SequenceAllocator(node, lambda: 0.0).session(other)
+    other.draw_from(SequenceAllocator(node, lambda: 0.0))
     values(other, 1)
     node.held = []
     values(other, BLOCK_MIN - 2)
@@ -179,7 +181,7 @@ def test_reading_with_an_old_definition_does_not_apply_it(session: TestSession) 
     assert values(session, 1) == [1]
     state = session.node.sequences.state(*session.catalog.all_of(Sequence))  # as held by a waiting nextval
     assert session.node.sequences.position(old)[:2] == (1, True)
-    assert state.next_value(session) == 11
+    assert state.next_run(1, session, session).first == 11
 
 
 def test_changed_increment_continues_after_the_last_value(session: TestSession) -> None:

@@ -241,12 +241,14 @@ def test_an_advisory_lock_is_free_when_its_commit_has_returned(each: list[Connec
         assert value(other, "SELECT pg_try_advisory_xact_lock(6)")
 
 
-def test_sequence_values_are_unique_and_follow_setval(each: list[Connection]) -> None:
+def test_sequence_values_are_ordered_and_follow_setval(each: list[Connection]) -> None:
     each[0].execute("CREATE SEQUENCE s")
     drawn = [
         [one.execute("SELECT nextval('s') FROM generate_series(1, 50)").fetchall() for one in each] for _ in range(3)
     ]
-    assert len({row for lists in drawn for rows in lists for row in rows}) == 3 * 50 * COUNT
+    values = [row for lists in drawn for rows in lists for row in rows]
+    assert values == sorted(set(values))
+    assert len(values) == 3 * 50 * COUNT
     for setter, user in itertools.permutations(each, 2):
         setter.execute("SELECT setval('s', 100000)")
         assert value(user, "SELECT nextval('s')") == 100001
