@@ -382,7 +382,7 @@ class FleetHost:
         for identifier, since in self._nodes.held.items():
             if since > max(started_at, machine.monotonic() - WAKING_SECONDS) and identifier != SYSTEM:
                 continue  # on a busy host, some cluster is always waking
-            if self._supervisor.condition(identifier).is_excused or self._nodes.is_joining(identifier):
+            if self._supervisor.condition(identifier).is_excused or self._nodes.comes_or_goes(identifier):
                 continue  # The status reports these as conditions of their clusters.
             if not await is_ready(self._store.directory(identifier)) and identifier in self._nodes.held:
                 return False

@@ -6,6 +6,7 @@ virtual. `outages.measure` also checks the rows, the liveness and the honesty of
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import time
 from functools import partial
@@ -16,6 +17,7 @@ import pytest
 
 from deploy.control.fleet.status import CUT_OFF
 from deploy.control.service.moved_sessions import MovedSessions
+from deploy.server.node.member import Member
 from frontend.http.connections import ADDRESS_COUNT_MAX
 from tests.simulation.fleet import checks, faults, operations, outages
 from tests.simulation.fleet.clients import Client, open_shop, query
@@ -210,6 +212,24 @@ def test_each_call_is_answered_while_the_audit_log_is_slow() -> None:
     with faults.slow_disk(host, 1.0):
         operations.together(partial(tag, number) for number in range(30))
     assert sum(each is not None for each in answers) > ADDRESS_COUNT_MAX / 2
+
+
+@pytest.mark.slow
+@simulated
+def test_the_slow_stop_of_a_deleted_cluster_makes_no_host_unready() -> None:
+    """A leader whose peers have stopped first waits for a transfer, and then for its last commit."""
+    fleet = Fleet(EAST, EAST, EAST)
+    _, [client] = open_shop(fleet)
+    fleet.settle()
+    time.sleep(20)  # A node that has just woken would be excused.
+    client.stop()
+
+    with patch.object(Member, "hand_over", lambda member: asyncio.sleep(8 * member.replica.is_leader)):
+        fleet.call("DeleteNamedCluster", name=client.ledger.name, force=True)
+        assert fleet.running_nodes()
+        while fleet.running_nodes():
+            assert {each.state for each in fleet.any_host().status().hosts} == {"up"}
+            time.sleep(0.5)
 
 
 @pytest.mark.timeout(7200)
