@@ -19,7 +19,7 @@ from storage.encoding.messages import (
     message_key,
     notification_key,
 )
-from storage.encoding.sequence_marks import MARKS_KEY, with_mark
+from storage.encoding.sequence_marks import MARKS_KEY
 from storage.local.write_spill import in_memory
 
 if TYPE_CHECKING:
@@ -79,11 +79,9 @@ def _put_message(transaction: Transaction, key: bytes, value: bytes) -> None:
         transaction.read_only = read_only
 
 
-def add_sequence_mark(transaction: Transaction, mark: bytes) -> None:
-    """Record a value that was drawn from a shared range. It has no undo entry, as the value stays drawn."""
-    writes = in_memory(transaction.buffer.writes)
-    marks, _ = writes.get(MARKS_KEY, (b"", UNCHECKED))
-    writes[MARKS_KEY] = with_mark(marks, mark), UNCHECKED
+def put_sequence_marks(transaction: Transaction, marks: bytes) -> None:
+    """Add the marks of shared sequences to a transaction that is about to be proposed. They count against no limit."""
+    in_memory(transaction.buffer.writes)[MARKS_KEY] = marks, UNCHECKED
 
 
 def observed_keys(transaction: Transaction) -> list[bytes]:

@@ -60,7 +60,7 @@ class FragmentSender:
         self._unconfirmed: deque[Fragment] = deque()
         self._confirmed_count = 0
         self._confirmed_at = 0.0
-        self._is_watching = False
+        self._is_watching = self._is_repeating = self._is_abandoned = False
 
         # The present attempt, and the end of the transaction.
         self._route = proposer.route()
@@ -91,7 +91,7 @@ class FragmentSender:
 
     async def renewed(self, header: Proposal) -> int:
         """Wait until all fragments are in the log, and return the newest snapshot that gives the same verdict."""
-        await self._wait_while(lambda: bool(self._unconfirmed))
+        await self._wait_while(lambda: bool(self._unconfirmed) or self._is_repeating)
         return header.snapshot if self._refusal else await self._proposer.renewed(header)
 
     async def submit(self, proposal: Proposal) -> Verdict:
@@ -115,6 +115,7 @@ class FragmentSender:
         """Stop sending, and ask all members to discard the fragments."""
         self._refusal = self._refusal or _NO_LEADER
         self._unconfirmed.clear()
+        self._is_abandoned = True
         self._proposer.abandon(txid)
 
     async def _wait_while(self, condition: Callable[[], bool]) -> None:
@@ -173,7 +174,13 @@ class FragmentSender:
             number = max(number, self._confirmed_count)
             if number - self._confirmed_count == len(self._unconfirmed):
                 return
+
+            # A copy that followed the proposal or the abandonment would stay staged until it expires.
+            self._is_repeating = True
             await self._send(self._unconfirmed[number - self._confirmed_count])
+            self._is_repeating = False
+            if self._is_abandoned:
+                self._proposer.abandon(self._txid)
             number += 1
 
     async def _send(self, fragment: Fragment) -> None:

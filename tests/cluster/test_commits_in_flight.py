@@ -170,6 +170,7 @@ DRAWS = {
     "function": "SELECT number(), number()",
     "block": "BEGIN ISOLATION LEVEL REPEATABLE READ; INSERT INTO numbered DEFAULT VALUES RETURNING id; END",
     "savepoint": f"BEGIN; SAVEPOINT a; SELECT {NEXT} FROM generate_series(1, 3); ROLLBACK TO a; END",
+    "transaction ID": f"BEGIN; SELECT {NEXT} FROM generate_series(1, 3) WHERE txid_current() > 0; END",
     "cursor": f"BEGIN; DECLARE c CURSOR FOR SELECT {NEXT} FROM generate_series(1, 3); FETCH ALL c; END",
     "many keys": "INSERT INTO numbered (padding) SELECT '' FROM generate_series(1, 1500) RETURNING id",
     "fragments": "INSERT INTO numbered (padding) SELECT repeat('x', 600) FROM generate_series(1, 1500) RETURNING id",

@@ -315,6 +315,18 @@ def test_a_replay_starts_with_the_same_currval(sessions: Sessions) -> None:
     assert value(sessions.near, "SELECT max(v) = 2 * (SELECT min(id) FROM child) FROM u")
 
 
+def test_a_value_of_a_shared_sequence_does_not_prevent_a_replay(sessions: Sessions) -> None:
+    draw = "SELECT nextval('child_id_seq')"
+    for session in (sessions.near, sessions.far) * 3:
+        session.execute(draw)
+    sessions.far.execute("BEGIN")
+    drawn = [value(sessions.far, draw) for _ in range(3)]
+    sessions.far.execute(ADD)
+    sessions.near.execute(ADD)
+    sessions.far.execute("COMMIT")
+    assert value(sessions.near, draw) > drawn[-1]
+
+
 def test_a_job_stays_locked_during_a_replay(sessions: Sessions) -> None:
     take = "SELECT id FROM u ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED"
     for sql in ("BEGIN", take, "DELETE FROM u WHERE id = 1", ADD):

@@ -146,9 +146,13 @@ def _complete(client: Client, run: Callable[[], Work]) -> Generator[Signal, None
 
 
 def _send_or_hold(client: Client, reply: bytes) -> None:
-    """Send the end of a statement's reply, or hold it back if Sync still has to commit its writes."""
-    transaction = client.block.transaction
-    if not client.block.state.in_block and transaction is not None and transaction.must_propose:
+    """Send the end of a statement's reply, or hold it back if Sync still has to commit its writes or marks."""
+    block, transaction = client.block, client.block.transaction
+    if (
+        not block.state.in_block
+        and transaction is not None
+        and (transaction.must_propose or block.commit.sequence_marks)
+    ):
         client.replies.held_reply = reply
     else:
         client.connection.send(reply)

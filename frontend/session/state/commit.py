@@ -27,12 +27,14 @@ from frontend.transaction.commit_errors import OC000, refusal, resolve_conflict_
 from frontend.transaction.conflict_log import Conflict
 from frontend.transaction.lock_requests import lock_for_commit
 from frontend.transaction.locks import LockConflict, MustRetry
+from frontend.transaction.messages import put_sequence_marks
 from frontend.transaction.temporary import TemporaryObjects
 from frontend.transaction.transaction import Transaction
 from frontend.wire.internal_errors import as_sql_error
-from journal.event import NO_PROVENANCE, Outcome, Verdict
+from journal.event import NO_PROVENANCE, Outcome, Proposal, Verdict, WriteKind
 from storage import waiting
 from storage.catalog.objects import Index, Table
+from storage.encoding.sequence_marks import MARKS_KEY, with_mark
 
 if TYPE_CHECKING:
     from frontend.services.node_state import Services
@@ -56,12 +58,15 @@ class SessionCommit:
         may_retry: The last COMMIT failed for a transient reason, so a retry may succeed.
         blocked_by: The lock that such a retry must wait for, or None.
         registration: The transaction's entry in the `TransactionRegistry`, once SQL has asked for its ID.
+        sequence_marks: What the transaction has drawn from shared sequences (`storage.encoding.sequence_marks`). Like
+            the values, they outlast ROLLBACK TO and retries. They are not in the write buffer, so that drawing a value
+            does not make a transaction a writer.
     """
 
     __slots__ = (
         "_block", "_done", "_failure_share", "_services", "_metadata", "_metadata_catalog", "_metadata_version",
         "_modes", "_participants", "_proposed_at", "_provenance", "_settings", "blocked_by", "may_retry",
-        "registration",
+        "registration", "sequence_marks",
     )  # fmt: skip
 
     _done: Done  # set when a commit begins to wait
@@ -77,6 +82,7 @@ class SessionCommit:
         self.may_retry = False
         self.blocked_by: LockConflict | None = None
         self.registration: Registration | None = None
+        self.sequence_marks = b""
         self._proposed_at = 0.0
         self._provenance: Provenance = NO_PROVENANCE
         self._metadata = b""
@@ -108,7 +114,7 @@ class SessionCommit:
                 transaction.check_commit()
             if block.temporary is not None or block.draft is not None:
                 self._take_temporary(transaction)
-            if self.registration is not None and self._commits_only_registration(self.registration, transaction):
+            if block.is_used and self._commits_without_writes(transaction):
                 proposing()
                 self._done = done
                 return False
@@ -171,6 +177,27 @@ class SessionCommit:
         entry, self.registration = self.registration, None
         if entry is not None:
             self._services.transactions.remove(entry, done, commits=commits)
+
+    def add_sequence_mark(self, mark: bytes) -> None:
+        """Have the commit tell other nodes of a value that the transaction has drawn."""
+        self.sequence_marks, self._block.is_used = with_mark(self.sequence_marks, mark), True
+
+    def _commits_without_writes(self, transaction: Transaction) -> bool:
+        """Add the marks and the registration to the commit. Return True if that is all, and it is now under way."""
+        entry = self.registration
+        has_id = entry is not None and entry.txid != 0 and entry.txid == transaction.assigned_id
+        if self.sequence_marks and (transaction.must_propose or has_id):
+            put_sequence_marks(transaction, self.sequence_marks)
+        if entry is not None and self._commits_only_registration(entry, transaction):
+            return True
+        if not self.sequence_marks or transaction.must_propose:
+            return False
+
+        # A transaction without writes cannot conflict, so its reads and its snapshot stay out of the proposal.
+        backend, write = self._services.backend, (MARKS_KEY, self.sequence_marks, int(WriteKind.UNCHECKED))
+        transaction.proposed, self._proposed_at = True, monotonic()
+        backend.journal.propose(Proposal(backend.next_transaction_id(), backend.view.snapshot, [write]), self._decided)
+        return True
 
     def _commits_only_registration(self, entry: Registration, transaction: Transaction) -> bool:
         """Make the commit end the registration. Return True if it has no other writes, and is now under way."""

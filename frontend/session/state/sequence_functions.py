@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 from frontend.access.privileges import denied
 from frontend.errors import SqlError
 from frontend.transaction.locks import KEY_SHARE, UPDATE, LockConflict, MustRetry
-from frontend.transaction.messages import add_sequence_mark
 from journal.event import LockStrength
 from storage.catalog.objects import Sequence as SequenceRecord
 from storage.catalog.objects import is_temporary
@@ -112,8 +111,8 @@ class SessionSequenceFunctions:
 
     def add_mark(self, mark: bytes) -> None:
         """Implement `frontend.sql.ddl.sequence_allocator.Marks`. A query without a transaction commits nothing."""
-        if (transaction := self._block.transaction) is not None:
-            add_sequence_mark(transaction, mark)
+        if self._block.transaction is not None:
+            self._block.commit.add_sequence_mark(mark)
 
     def is_last_statement(self) -> bool:
         return self._block.statement.is_alone

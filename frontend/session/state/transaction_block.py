@@ -476,6 +476,7 @@ class TransactionBlock:
             or transaction.locked_keys
             or self.draft is not None
             or self.commit.registration is not None
+            or self.commit.sequence_marks
             or self.session.portals.oldest_snapshot
         ):
             return False
@@ -615,6 +616,7 @@ class TransactionBlock:
         if self.is_used or self.constraints.pending:
             self._close_locks()
             self.commit.unregister(commits=committed)
+            self.commit.sequence_marks = b""
             self.modes.reset()
             self.constraints.reset()
             self.savepoints.stack.clear()

@@ -252,6 +252,7 @@ class SequenceState:
         self._exact_ts = 0  # Commit timestamp of a row after which no node has unused values.
         self._has_issued = False  # Whether `_last` was issued after the most recent setval or invalidation.
         self._is_contested = False  # Whether the current block is a single value, taken back from another node.
+        self._failures_count = 0  # Consecutive failed reservations for a shared range.
         self._needed_count = 0  # The size of a block that a setval needs for this node alone.
         self._in_run = True
         self._before_run = self._stored
@@ -277,6 +278,7 @@ class SequenceState:
             self._left = 0
             self._spare = None
             self._own_ts = -1
+            self._block_count, self._began = BLOCK_MIN, float("-inf")  # A lost block says nothing about the rate.
             self._has_issued &= 0 < self._stored.epoch - epoch < _TAKEOVERS_MAX
 
     def _range_id(self, epoch: int) -> bytes:
@@ -285,7 +287,11 @@ class SequenceState:
     def _shared_range(self) -> SharedRange | None:
         """Return the range from which this node draws together with others, if there is one. Call `_refresh` first."""
         shared = self._allocator.ranges.find(self._range_id(self._stored.epoch))
-        return shared if shared is not None and shared.announced.increment == self.definition.increment else None
+        if shared is None or shared.announced.increment != self.definition.increment:
+            return None
+
+        # A larger CACHE, or release 0.2.0, reserves blocks above the range without ending it.
+        return shared if shared.announced.value_of(shared.announced.slots_count - 1) == self._stored.last else None
 
     @property
     def is_exact(self) -> bool:
@@ -398,8 +404,10 @@ class SequenceState:
         """Take values from a shared range. They are never taken back, because a mark may have covered them."""
         announced, slots = shared.announced, shared.take(count)
         marks.add_mark(encode_mark(announced.range_id, slots[-1]))
+        self._failures_count = 0
         self._last, self._is_called, self._has_issued = announced.value_of(slots[-1]), True, True
-        if shared.is_running_out and not self._in_flight and not self._has_ended:
+        is_due = shared.is_running_out or not shared.other_members(self._view.snapshot)
+        if is_due and not self._in_flight and not self._has_ended:
             self._reserve()
         return ValueRun(announced.value_of(slots[0]), len(slots), shared.stride * announced.increment, ())
 
@@ -484,7 +492,7 @@ class SequenceState:
     def _reserve(self) -> None:
         """Start to reserve values: in a shared range if other nodes are drawing ordered values too, else in a block."""
         self._refresh()
-        others: list[int] = []
+        others: dict[int, int] = {}
         if self._takes_over and not self._needed_count:
             range_id = self._range_id(self._stored.epoch)
             others = self._allocator.ranges.other_members(range_id, is_contested=self._has_issued)
@@ -496,10 +504,10 @@ class SequenceState:
         """Check whether a reservation must end the values of other nodes, which may be lower than its own."""
         return self.definition.cache == 1 and self._row_ts not in (0, self._own_ts, self._exact_ts)
 
-    def _reserve_shared(self, others: list[int]) -> bool:
+    def _reserve_shared(self, others: dict[int, int]) -> bool:
         """Extend this node's range, or open one with other members. Return False if too few values are left."""
         definition, stored, shared = self.definition, self._stored, self._shared_range()
-        members = (self._allocator.ranges.enter(), *others)
+        members = {self._allocator.ranges.enter(): self._view.snapshot} | others
 
         # The size follows the rate of use, like that of a block.
         count = BLOCK_MIN
@@ -510,11 +518,12 @@ class SequenceState:
         if block is None or block.length < len(members):
             return shared is not None and shared.left_count > 0  # The node first uses up what it has.
 
-        # A range has no gap, so it cannot continue after a cycle, or after a block of a node that does not share.
+        # A range has no gap, so it cannot continue when the sequence cycles.
         last = None if shared is None else shared.announced
-        if last is not None and len(last.members) == len(members) and block.first == last.value_of(last.slots_count):
+        if last is not None and members.keys() == {*last.members} and block.first == last.value_of(last.slots_count):
             epoch = stored.epoch
-            announced = replace(last, slots_count=last.slots_count + block.length, added_count=block.length)
+            slots_count, active_us = last.slots_count + block.length, tuple(map(members.__getitem__, last.members))
+            announced = replace(last, active_us=active_us, slots_count=slots_count, added_count=block.length)
         else:
             epoch = stored.epoch + 1
             announced = self._opening(epoch, members, block)
@@ -523,7 +532,8 @@ class SequenceState:
         def done(verdict: Verdict | None) -> None:
             assert verdict is not None
             self._in_flight = False
-            if not verdict.committed and verdict.outcome not in _RETRYABLE:
+            self._failures_count = 0 if verdict.committed else self._failures_count + 1
+            if self._failures_count and (verdict.outcome not in _RETRYABLE or self._failures_count > ATTEMPTS_MAX):
                 self._refused = _refusal(verdict)
             _call(self._waiting)
 
@@ -531,9 +541,11 @@ class SequenceState:
         self._write(lambda: _end(definition, block, epoch), done, frozenset(), True, [announced.write()])
         return True
 
-    def _opening(self, epoch: int, members: tuple[int, ...], block: ValueBlock) -> Announcement:
-        increment = self.definition.increment
-        return Announcement(self._range_id(epoch), members, block.first, increment, block.length, block.length)
+    def _opening(self, epoch: int, members: dict[int, int], block: ValueBlock) -> Announcement:
+        """Return the announcement of a new range. `members` has the time (µs) at which each one last drew."""
+        first, count = block
+        range_id, increment = self._range_id(epoch), self.definition.increment
+        return Announcement(range_id, tuple(members), tuple(members.values()), first, increment, count, count)
 
     def _reserve_block(self) -> None:
         """Reserve the next block for this node alone."""
@@ -566,9 +578,10 @@ class SequenceState:
 
             # A node that loses its blocks finds in the announcement with whom to share.
             epoch = base.epoch + takes_over
-            announced[:] = (
-                [self._opening(epoch, (self._allocator.ranges.enter(),), block).write()] if takes_over else []
-            )
+            announced.clear()
+            if takes_over:
+                own = {self._allocator.ranges.enter(): self._view.snapshot}
+                announced.append(self._opening(epoch, own, block).write())
             return _end(definition, block, epoch)
 
         def done(verdict: Verdict | None) -> None:
@@ -714,8 +727,9 @@ def _options(definition: Sequence) -> tuple[int, int, int, bool]:
 
 
 def changes_values(before: Sequence, after: Sequence) -> bool:
-    """Check whether a new definition changes which values follow."""
-    return (before.generation, _options(before)) != (after.generation, _options(after))
+    """Check whether a new definition changes which values follow, or begins to order them."""
+    is_reordered = after.cache == 1 < before.cache
+    return is_reordered or (before.generation, _options(before)) != (after.generation, _options(after))
 
 
 def _end_reached(definition: Sequence) -> SqlError:

@@ -17,12 +17,15 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import Protocol
+from itertools import islice
+from typing import Protocol, TypeVar
 
 import msgspec
 
 from journal.event import Event, Write, WriteKind
 from storage.encoding.sequence_marks import ANNOUNCEMENTS_PREFIX, MARKS_KEY, PREFIX, RANGE_ID, decode_mark, split_marks
+
+Value = TypeVar("Value")
 
 ACTIVE_US = 60_000_000
 """A member that has committed no mark for this long, in the journal's time, is left out of the next reservation."""
@@ -55,20 +58,32 @@ class Announcement(msgspec.Struct, array_like=True, frozen=True):
     Attributes:
         range_id: See `storage.encoding.sequence_marks.RANGE_ID`.
         members: The member at place p of n owns the slots p, p + n, and so on.
+        active_us: For each member, the journal's time at which it is last known to have drawn.
         first, increment: The value of slot 0, and the difference between two slots.
         slots_count, added_count: How many slots are reserved, and how many of them by this reservation.
     """
 
     range_id: bytes
     members: tuple[int, ...]
+    active_us: tuple[int, ...]
     first: int
     increment: int
     slots_count: int
     added_count: int
 
+    @property
+    def is_opening(self) -> bool:
+        """Check whether this is the first reservation of the range."""
+        return self.added_count == self.slots_count
+
     def value_of(self, slot: int) -> int:
         """Return the sequence's value in a slot."""
         return self.first + slot * self.increment
+
+    def activity(self, commit_ts: int) -> dict[int, int]:
+        """Return `active_us` by member. The first member of a new range has asked for it, at its commit timestamp."""
+        active_us = dict(zip(self.members, self.active_us, strict=True))
+        return active_us | {self.members[0]: commit_ts} if self.is_opening else active_us
 
     def write(self) -> Write:
         """Return the write that publishes the announcement."""
@@ -80,7 +95,7 @@ _decode = msgspec.msgpack.Decoder(Announcement).decode
 
 
 def _announcement_key(range_id: bytes) -> bytes:
-    """Return one of 256 keys. A dropped sequence thus leaves nothing, and a collision only costs a reservation."""
+    """Return one of 256 keys. A dropped sequence thus leaves nothing, and a collision only costs a takeover."""
     oid, _, _ = RANGE_ID.unpack(range_id)
     return ANNOUNCEMENTS_PREFIX + bytes([oid % 256])
 
@@ -88,6 +103,10 @@ def _announcement_key(range_id: bytes) -> bytes:
 def _sequence_of(range_id: bytes) -> tuple[int, int]:
     oid, generation, _ = RANGE_ID.unpack(range_id)
     return oid, generation
+
+
+def _recent(active_us: dict[int, int], now_us: int, own: int) -> dict[int, int]:
+    return {member: at_us for member, at_us in active_us.items() if member != own and now_us - at_us < ACTIVE_US}
 
 
 @dataclass(slots=True)
@@ -120,6 +139,10 @@ class SharedRange:
         """Check whether half of the latest reservation has been drawn or skipped."""
         return 2 * (self.announced.slots_count - self.next_slot) < self.announced.added_count
 
+    def other_members(self, now_us: int) -> dict[int, int]:
+        """Return the entries of `active_us` for the other members that still count as drawing."""
+        return _recent(self.active_us, now_us, self.announced.members[self.next_slot % self.stride])
+
     def skip_past(self, slot: int) -> None:
         """Give up this node's slots up to one that another transaction has drawn."""
         if slot >= self.next_slot:
@@ -145,6 +168,7 @@ class SharedRanges:
         self._new_id = new_id
         self._member = 0
         self._ranges: dict[tuple[int, int], SharedRange] = {}  # by OID and generation
+        self._latest: dict[tuple[int, int], tuple[Announcement, int]] = {}  # of any range, with its commit timestamp
         self._announced_us: int | None = None  # None while the events are not read
 
     def find(self, range_id: bytes) -> SharedRange | None:
@@ -164,23 +188,26 @@ class SharedRanges:
         self._member = self._member or self._new_id()
         return self._member
 
-    def other_members(self, range_id: bytes, *, is_contested: bool) -> list[int]:
-        """Return the other processes that have recently drawn from a range.
+    def other_members(self, range_id: bytes, *, is_contested: bool) -> dict[int, int]:
+        """Return the other processes that have recently drawn from a range, and when (µs).
 
         Args:
             is_contested: This process has lost its values to another. Otherwise a single member may be the one that it
                 has replaced, and does not count.
         """
-        view, active_us = self._view, {}
+        active_us: dict[int, int] = {}
         if (shared := self.find(range_id)) is not None:
             active_us = shared.active_us
-        elif (row := view.store.version_if_changed(_announcement_key(range_id), -1, view.snapshot)) and row[1]:
-            announced = _decode(row[1])
+        elif (latest := self._latest.get(_sequence_of(range_id)) or self._stored(range_id)) is not None:
+            announced, commit_ts = latest
             if announced.range_id == range_id and (is_contested or len(announced.members) > 1):
-                active_us = dict.fromkeys(announced.members, row[0])
+                active_us = announced.activity(commit_ts)
+        return dict(islice(_recent(active_us, self._view.snapshot, self._member).items(), MEMBERS_MAX - 1))
 
-        recent = [member for member, at_us in active_us.items() if view.snapshot - at_us < ACTIVE_US]
-        return [member for member in recent if member != self._member][: MEMBERS_MAX - 1]
+    def _stored(self, range_id: bytes) -> tuple[Announcement, int] | None:
+        """Return the last announcement under a sequence's key, which may be another sequence's, and its timestamp."""
+        row = self._view.store.version_if_changed(_announcement_key(range_id), -1, self._view.snapshot)
+        return (_decode(row[1]), row[0]) if row is not None and row[1] else None
 
     def poll(self) -> None:
         """Stop reading the events if this node has no range, and no other node will add it to one."""
@@ -188,6 +215,7 @@ class SharedRanges:
         if since_us is not None and not self._ranges and self._view.snapshot - since_us >= ACTIVE_US:
             self._view.observers = tuple([each for each in self._view.observers if each != self._applied])
             self._announced_us = None
+            self._latest.clear()
 
     def _applied(self, events: Sequence[Event]) -> None:
         """Follow the marks and announcements. Hot path: runs for every event while a sequence is shared."""
@@ -207,19 +235,23 @@ class SharedRanges:
                 shared.active_us[shared.announced.members[slot % shared.stride]] = commit_ts
 
     def _note_announcement(self, announced: Announcement, commit_ts: int) -> None:
+        sequence, members = _sequence_of(announced.range_id), announced.members
+        _put_bounded(self._latest, sequence, (announced, commit_ts))
+
         # An extension is of no use to a process that has missed marks, or has left the range.
-        if announced.added_count < announced.slots_count:
+        if not announced.is_opening:
             if (shared := self.find(announced.range_id)) is not None:
                 shared.announced, shared.announced_us = announced, commit_ts
-            return
+        elif len(members) > 1 and self._member in members:
+            shared = SharedRange(announced, commit_ts, members.index(self._member), announced.activity(commit_ts))
+            _put_bounded(self._ranges, sequence, shared)
+        else:
+            self._ranges.pop(sequence, None)
 
-        sequence, members = _sequence_of(announced.range_id), announced.members
-        earlier = self._ranges.pop(sequence, None)
-        if len(members) > 1 and self._member in members:
-            if len(self._ranges) >= RANGES_MAX:
-                del self._ranges[next(iter(self._ranges))]
 
-            # Only the first member has asked for the range. The others must not seem active because of that.
-            known_us = {} if earlier is None else earlier.active_us
-            active_us = {members[0]: commit_ts} | {each: known_us.get(each, commit_ts) for each in members[1:]}
-            self._ranges[sequence] = SharedRange(announced, commit_ts, members.index(self._member), active_us)
+def _put_bounded(by_sequence: dict[tuple[int, int], Value], sequence: tuple[int, int], value: Value) -> None:
+    """Store a value as the newest, and forget the oldest one beyond `RANGES_MAX`."""
+    by_sequence.pop(sequence, None)
+    by_sequence[sequence] = value
+    if len(by_sequence) > RANGES_MAX:
+        del by_sequence[next(iter(by_sequence))]

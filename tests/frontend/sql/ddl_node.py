@@ -45,7 +45,7 @@ from frontend.sql.planner.optimizer import plan as plan_statement
 from frontend.sql.planner.statistics import Statistics
 from frontend.sql.system_catalog import registry as system_registry
 from frontend.transaction.commit_errors import refusal
-from frontend.transaction.messages import add_sequence_mark
+from frontend.transaction.messages import put_sequence_marks
 from frontend.transaction.proposals import build_proposal
 from frontend.transaction.transaction import Transaction
 from frontend.types.registry import text_encoder
@@ -54,6 +54,7 @@ from journal.event import NO_PROVENANCE, Event, Outcome, Proposal, Verdict, Writ
 from storage.catalog.catalog import Catalog
 from storage.catalog.databases import Catalogs
 from storage.catalog.objects import Sequence, Table
+from storage.encoding.sequence_marks import MARKS_KEY, with_mark
 from storage.local.temporary_tables import TemporaryStore
 from storage.mvcc.logical_sizes import Sizes
 from storage.view import StorageView
@@ -148,7 +149,8 @@ class TestSession:
         return -1  # This node applies each commit immediately.
 
     def add_mark(self, mark: bytes) -> None:
-        add_sequence_mark(self.transaction, mark)
+        marks, _ = self.transaction.buffer.writes.get(MARKS_KEY, (b"", 0))
+        put_sequence_marks(self.transaction, with_mark(marks, mark))
 
     # ── DdlEnvironment ─────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -401,6 +403,10 @@ class SessionContext(FakeContext):
 
     def last_sequence_value(self) -> int:
         return self.session.sequences.last_value(self.session.catalog)
+
+    def prepare_sequence_change(self, before: Any, after: Any, *, restarts: bool) -> None:
+        if before.cache != after.cache:  # Only the tests of CACHE depend on the blocks of other nodes ending.
+            self.session.sequences.prepare_change(before, after, restarts=restarts)
 
     def set_sequence_value(self, sequence_oid: int, value: int, is_called: bool) -> int:
         return self.session.sequences.set_value(sequence_oid, value, is_called, self.session.catalog)

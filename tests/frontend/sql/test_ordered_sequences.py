@@ -15,6 +15,7 @@ from frontend.sql.ddl.sequence_allocator import BLOCK_MIN, SequenceAllocator
 from frontend.sql.ddl.shared_ranges import ACTIVE_US
 from journal.event import Proposal, WriteKind
 from storage.encoding.messages import METADATA_KEY
+from storage.encoding.sequence_marks import ANNOUNCEMENTS_PREFIX
 from tests.frontend.sql.ddl_node import Node, TestSession
 
 
@@ -167,3 +168,51 @@ def test_a_cache_leaves_each_node_its_own_block_until_it_is_removed() -> None:
     nodes.sessions[0].execute(f"alter sequence {nodes.name} cache 1")
     values = [BLOCK_MIN + 2, *nodes.in_turn(6)]
     assert values == sorted(set(values))
+
+
+@pytest.mark.parametrize("caches", list(itertools.product((1, 10), repeat=3)))
+def test_changes_of_the_cache_repeat_no_value_and_restore_the_order(caches: tuple[int, ...]) -> None:
+    """Runs of values are what a forked worker takes. A node may miss a definition, because it does not draw."""
+    for drawers in itertools.product([(), (0,), (1,), (0, 1)], repeat=2):
+        nodes = Nodes(2)
+        drawn, catalog = nodes.in_turn(6), nodes.sessions[0].catalog
+        [oid] = [each.oid for each in catalog.objects.values() if each.name == nodes.name]
+        for cache, numbers in zip(caches, [*drawers, (0, 1)], strict=True):
+            nodes.sessions[0].execute(f"alter sequence {nodes.name} cache {cache}")
+            for session in [nodes.sessions[number] for number in numbers for _ in range(3)]:
+                session.begin()
+                first, length, increment, _ = session.sequences.next_run(oid, 100, session.catalog)
+                session.commit()
+                assert cache > 1 or first > max(drawn)
+                drawn += range(first, first + length * increment, increment)
+        assert len(set(drawn)) == len(drawn)
+
+
+def test_processes_that_have_ended_leave_the_range() -> None:
+    nodes = Nodes(2)
+    nodes.in_turn(6)
+    for _ in range(3):
+        nodes.sessions[0].draw_from(SequenceAllocator(nodes.journal))
+        nodes.draw(0)
+        nodes.wait()
+        nodes.draw(0)
+        first, second = nodes.draw(0, 2)
+        assert second == first + 1
+
+
+def test_sequences_whose_announcements_have_one_key_are_shared_too(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("frontend.sql.ddl.shared_ranges._announcement_key", lambda _: ANNOUNCEMENTS_PREFIX)
+    nodes = Nodes(2)
+    nodes.sessions[0].execute("create sequence other")
+    before = nodes.journal.view.frontier.position
+    for turn in range(100):
+        nodes.sessions[turn % 2].execute(f"select nextval('{nodes.name}'), nextval('other')")
+    assert nodes.journal.view.frontier.position - before < 100 + 20
+
+
+def test_lost_blocks_do_not_grow() -> None:
+    nodes = Nodes(2)
+    for turn in range(20):
+        highest = nodes.in_turn(2)[-1]
+        nodes.sessions[turn % 2].execute(f"select setval('{nodes.name}', {highest})")
+    assert highest < 20 * 4 * BLOCK_MIN

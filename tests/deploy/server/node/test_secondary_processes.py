@@ -254,6 +254,25 @@ def test_sequence_values_are_ordered_and_follow_setval(each: list[Connection]) -
         assert value(user, "SELECT nextval('s')") == 100001
 
 
+@pytest.mark.parametrize("level", ["READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE"])
+@pytest.mark.parametrize("change", ["UPDATE watched SET n = 2", "ALTER TABLE watched ADD m int"])
+def test_a_shared_sequence_does_not_make_a_reader_a_writer(each: list[Connection], level: str, change: str) -> None:
+    reader, other = each[:2]
+    other.execute("DROP TABLE IF EXISTS watched; CREATE TABLE watched (n serial); INSERT INTO watched VALUES (1)")
+    draw = "SELECT nextval('watched_n_seq')"
+    for one in [reader, other] * 3:
+        one.execute(draw)
+
+    reader.execute(f"BEGIN ISOLATION LEVEL {level}".encode())
+    if "UPDATE" in change or level != "READ COMMITTED":  # That level would make the DDL wait.
+        reader.execute("TABLE watched")
+    drawn = [value(reader, draw) for _ in range(3)]
+    assert value(reader, "SELECT txid_current_if_assigned()") is None
+    other.execute(change.encode())
+    reader.execute("COMMIT")
+    assert value(other, draw) > drawn[-1]
+
+
 @pytest.mark.parametrize("begin", ["BEGIN", "BEGIN ISOLATION LEVEL REPEATABLE READ"])
 @pytest.mark.parametrize("count", [9, 40, 500])
 @pytest.mark.parametrize(
