@@ -27,7 +27,7 @@ from storage.cache.pages import AFTER_VERSIONS
 from storage.catalog.objects import CATALOG_STORAGE_ID, STATISTICS_STORAGE_ID
 from storage.encoding import keys
 from storage.encoding.bounds import SYSTEM_KEYS
-from storage.encoding.messages import MESSAGES_STORAGE_ID, NOTIFICATIONS_STORAGE_ID
+from storage.encoding.messages import MESSAGES_PREFIX, NOTIFICATIONS_PREFIX
 from storage.encoding.versions import VERSION_LENGTH, check, inverted, iterator_below
 from storage.mvcc.store import VersionedStore
 from storage.mvcc.table_sizes import TableSizes
@@ -42,7 +42,7 @@ CACHE_BYTES = 8 << 20
 WRITE_BUFFER_BYTES = 2 << 20
 
 _WITH_HISTORY = tuple(storage.to_bytes(4) for storage in (CATALOG_STORAGE_ID, STATISTICS_STORAGE_ID))
-_NEVER_READ = tuple(storage.to_bytes(4) for storage in (MESSAGES_STORAGE_ID, NOTIFICATIONS_STORAGE_ID))
+_NEVER_READ = (MESSAGES_PREFIX, NOTIFICATIONS_PREFIX)
 _FIRST_SYSTEM_KEY = keys.prefix(CATALOG_STORAGE_ID, 0)
 
 Call = Callable[[Kind[Any, Any], Any], Awaitable[Any]]
@@ -106,7 +106,7 @@ def _read_piece(view: StorageView, start: bytes, snapshot: int) -> tuple[list[tu
         steps += 1
         key = stored[:-VERSION_LENGTH]
         if key.startswith(_NEVER_READ):
-            iterator.seek(keys.successor(key[:4]))
+            iterator.seek(keys.successor(next(filter(key.startswith, _NEVER_READ))))
         elif stored[-VERSION_LENGTH:] < suffix:
             iterator.seek(key + suffix)
         else:
