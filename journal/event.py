@@ -63,6 +63,11 @@ transactions are checked per key in them.
 JOURNAL_ONLY = (4).to_bytes(RELATION_BYTES) + (2).to_bytes(2)
 """The prefix of UNCHECKED writes that only change streams read. No storage view stores them."""
 
+OBSERVED = (6).to_bytes(RELATION_BYTES)
+"""The prefix of the writes that nodes act on as they apply an event, such as notifications. They must not be sent in
+fragments, whose writes a node stages without looking at them.
+"""
+
 
 class WriteKind(enum.IntEnum):
     """The type of a write, which determines its conflict check (architecture §3). Hot paths pass plain ints."""

@@ -19,6 +19,7 @@ from journal.adjudication.conflict_keys import STRENGTH
 from journal.adjudication.key_hashes import HASHES_MAX, KEY_HASHES, KeyHashes
 from journal.event import (
     FIRST_TABLE,
+    OBSERVED,
     RELATION_BYTES,
     Fragment,
     Lock,
@@ -168,6 +169,13 @@ class LargeTransaction:
         except BaseException:  # Also on cancellation, or every member would keep the fragments until they expire.
             self.abandon()
             raise
+
+    async def run_whole(self, proposal: Proposal) -> Verdict:
+        """Commit a complete proposal that exceeds one Raft entry, and return its verdict."""
+        observed = [write for write in proposal.writes if write[0].startswith(OBSERVED)]
+        others = [write for write in proposal.writes if not write[0].startswith(OBSERVED)]
+        await self.add(others, proposal.locks)  # `commit` reports a refused fragment.
+        return await self.commit(msgspec.structs.replace(proposal, writes=observed, locks=[]))
 
     async def add(self, writes: Chunk, locks: list[Lock] | None = None) -> bool:
         """Send writes and locks as fragments, waiting while the journal is busy.

@@ -112,9 +112,7 @@ class Commits:
 
     async def _propose_in_fragments(self, proposal: Proposal, status: Status, callback: Callback) -> None:
         """Commit a proposal that exceeds one Raft entry as a large transaction."""
-        large = self._begin_large(proposal, status)
-        await large.add(proposal.writes, proposal.locks)
-        self._call(callback, await large.commit(msgspec.structs.replace(proposal, writes=[], locks=[])))
+        self._call(callback, await self._begin_large(proposal, status).run_whole(proposal))
 
     async def propose_large(self, header: Proposal, chunks: Iterable[Chunk] | AsyncIterable[Chunk]) -> Verdict:
         """Commit a transaction whose writes are streamed in chunks, like `journal.runtime.proposer.Proposer`."""

@@ -13,8 +13,6 @@ import logging
 from collections.abc import AsyncIterable, Callable, Iterable
 from functools import partial
 
-import msgspec
-
 from journal.callbacks import result_of
 from journal.event import Fragment, Outcome, Proposal, Verdict, encode_block, encode_fragment, encode_proposal
 from journal.proposals.large_transaction import Chunk, LargeTransaction, renew
@@ -217,10 +215,7 @@ class Proposer:
 
     async def _propose_in_fragments(self, proposal: Proposal, callback: Callback) -> None:
         """Commit a proposal that exceeds one Raft entry as a large transaction."""
-        header = msgspec.structs.replace(proposal, writes=[], locks=[])
-        large = self.begin_large(proposal.txid, proposal.snapshot)
-        await large.add(proposal.writes, proposal.locks)  # `commit` reports a refused fragment.
-        callback(await large.commit(header))
+        callback(await self.begin_large(proposal.txid, proposal.snapshot).run_whole(proposal))
 
     # The steps that `FragmentSender` and the port for gateways combine.
 

@@ -18,7 +18,7 @@ MESSAGES_STORAGE_ID = 4
 SLOTS_STORAGE_ID = 5
 """Positions of CDC consumers (`frontend.stream.slots`)."""
 NOTIFICATIONS_STORAGE_ID = 6
-"""Index 0 is the notifications, and 1 is `storage.encoding.sequence_marks`."""
+"""Index 0 is the notifications, and 1 is `storage.encoding.sequence_marks`. It is `journal.event.OBSERVED`."""
 LOCKS_STORAGE_ID = 7
 """Advisory locks (`frontend.services.locks.cluster_locks`)."""
 PRESENCE_STORAGE_ID = 8

@@ -18,7 +18,7 @@ import subprocess
 import sys
 from pathlib import Path
 from random import Random
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -32,6 +32,7 @@ from journal.runtime.host import real_environment
 from journal.runtime.replica import Replica, ReplicaSettings, TransactionStatus
 from storage.catalog.objects import CATALOG_STORAGE_ID, FIRST_USER_STORAGE_ID
 from storage.encoding import keys
+from storage.encoding.messages import NOTIFICATIONS_PREFIX
 from tests.journal.cluster import PREFIX, SMALL, Cluster, View, put, reached, run, simulated, three
 from tests.journal.remote.test_client import Recorder, until
 from tests.journal.simulated import Loss, SimulatedDisk
@@ -359,6 +360,22 @@ def test_too_large_and_abandoned_leave_nothing_behind() -> None:
         assert (await replica.submit(put(3, 0, b"a"))).committed
         assert len(replica.machine.staging) == 0
         assert view.position == 1
+        await replica.stop()
+
+    run(work())
+
+
+def test_a_proposal_that_exceeds_an_entry_keeps_its_observed_writes_out_of_the_fragments() -> None:
+    async def work() -> None:
+        replica, view = Replica(simulated(SimulatedDisk()), SMALL), Recorder()
+        await replica.start()
+        replica.subscribe(view, 0, view)
+        rows: list[Write] = [(PREFIX + b"%05d" % number, b"x" * 50, 0) for number in range(200)]
+        notification = (NOTIFICATIONS_PREFIX, b"x", int(WriteKind.UNCHECKED))
+        with patch.object(view, "stage", wraps=view.stage) as stage:
+            assert (await replica.submit(Proposal(1, 0, [notification, *rows]))).committed
+        assert [write for call in stage.call_args_list for write in call.args[1]] == rows
+        assert view.events[-1].writes[-1] == notification
         await replica.stop()
 
     run(work())
