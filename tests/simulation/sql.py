@@ -14,8 +14,10 @@ equal the sums of the ledger's entries, which shows that no update was lost, dup
 from __future__ import annotations
 
 import asyncio
+import math
 import struct
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
 from random import Random
 
 from tests.checker import allocations
@@ -127,6 +129,7 @@ class Ledger:
     def __init__(self, violation: Callable[[str], None], draw_count_max: int) -> None:
         self.outcomes: dict[str, str] = {}
         self.allocations = allocations.Allocations(violation, BATCH_ROWS, draw_count_max)
+        self.drawn_position = 0  # It covers the commits of all sequence values that clients have received.
 
 
 class SqlClient:
@@ -269,6 +272,10 @@ class SqlClient:
         made = self._ledger.allocations
         work = made.choose(self._chance, f"{self._name}_{self._count}")
         where = f"{self._name} at {connection.node}"
+
+        # Members have no strong reads here, so a lagging one may miss a commit. Gateways have them.
+        if self._positions().get(connection.node, math.inf) < self._ledger.drawn_position:
+            work = replace(work, committed_max=0)
         try:
             rows = await connection.query(work.sql)
         except Gone:
@@ -283,6 +290,11 @@ class SqlClient:
             raise
         self._cluster.trace(self._name, f"{work.sql} at {connection.node}: {len(rows)} rows")
         made.done(work, rows, where)
+        self._ledger.drawn_position = max(self._ledger.drawn_position, *self._positions().values(), 0)
+
+    def _positions(self) -> dict[str, int]:
+        """Return the position of each running member."""
+        return {node.name: node.replica.frontier.position for node in self._cluster.nodes if node.replica is not None}
 
     async def _define(self, connection: Connection) -> None:
         """Create or drop an index. Index builds run concurrently with the writers."""
