@@ -86,10 +86,11 @@ _ACKNOWLEDGEMENT = "next_node_idx"
 _RAFT_FRAME = b"\x00"
 _SIDE_FRAME = b"\x01"
 
-RECORD_FORMAT = 6
+RECORD_FORMAT = 7
 """The newest format of the records in events that this release can read.
 
-Raise it in a release that adds catalog records (`frontend.sql.ddl.format_gate`).
+Raise it in a release that adds catalog records (`frontend.sql.ddl.format_gate`). Release 0.2.0 has 6, and 7 adds
+the writes of shared sequences.
 """
 
 Message = dict[str, Any]

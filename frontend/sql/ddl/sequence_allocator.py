@@ -80,6 +80,8 @@ _RECALL_KEY = _PREFIX + _KEY.pack(0, 0)
 """Holds the key of the state row whose newest block its node should give back."""
 ATTEMPTS_MAX = 100
 """Maximum number of consecutive retries of a reservation that conflicts with other nodes."""
+_SHARING_FORMAT = 7
+"""The first `journal.raft.transport.RECORD_FORMAT` whose nodes can share a range."""
 _TAKEOVERS_MAX = 1 << 16
 """A takeover adds 1 to the epoch. That of a setval is a transaction ID, which is much further from the last one."""
 
@@ -202,6 +204,8 @@ class Node(Protocol):
 
     @property
     def next_transaction_id(self) -> Callable[[], int]: ...
+
+    def node_formats(self) -> dict[str, int]: ...
 
 
 class SuspendableTask(Protocol):
@@ -357,10 +361,16 @@ class SequenceState:
     def redefine(self, definition: Sequence) -> None:
         """Switch to a new definition, committed or not. Release unused values if it changes which values follow."""
         before, self.definition = self.definition, definition
-        is_behind = definition.cache == 1 < before.cache and not self.is_exact  # Other nodes have later blocks.
-        if _options(before) != _options(definition) or is_behind:
+        if _options(before) != _options(definition):
             self._give_up_values()
             self._has_ended = False
+        elif before.cache > 1:
+            self.restore_order()
+
+    def restore_order(self) -> None:
+        """Give up this node's blocks if the values should be ordered, and another node has later ones."""
+        if self.definition.cache == 1 and not self.is_exact:
+            self._left, self._spare = 0, None
 
     def _give_up_values(self) -> None:
         self._left, self._spare = 0, None
@@ -492,6 +502,7 @@ class SequenceState:
     def _reserve(self) -> None:
         """Start to reserve values: in a shared range if other nodes are drawing ordered values too, else in a block."""
         self._refresh()
+        self._allocator.has_unordered_blocks |= not self._allocator.may_order()
         others: dict[int, int] = {}
         if self._takes_over and not self._needed_count:
             range_id = self._range_id(self._stored.epoch)
@@ -502,7 +513,8 @@ class SequenceState:
     @property
     def _takes_over(self) -> bool:
         """Check whether a reservation must end the values of other nodes, which may be lower than its own."""
-        return self.definition.cache == 1 and self._row_ts not in (0, self._own_ts, self._exact_ts)
+        is_foreign = self._row_ts not in (0, self._own_ts, self._exact_ts)
+        return self.definition.cache == 1 and is_foreign and self._allocator.may_order()
 
     def _reserve_shared(self, others: dict[int, int]) -> bool:
         """Extend this node's range, or open one with other members. Return False if too few values are left."""
@@ -774,6 +786,7 @@ class SequenceAllocator:
 
     Attributes:
         ranges: The values that this node shares with others.
+        has_unordered_blocks: It has reserved values during an upgrade, so other nodes may have later ones.
     """
 
     def __init__(self, node: Node, clock: Callable[[], float] = time.monotonic) -> None:
@@ -781,11 +794,21 @@ class SequenceAllocator:
         self.clock = clock
         self._states: dict[tuple[int, int], SequenceState] = {}
         self._polled_ts = node.view.snapshot
+        self.has_unordered_blocks = False
         self.ranges = SharedRanges(node.view, lambda: node.next_transaction_id())
 
+    def may_order(self) -> bool:
+        """Check that no node is known to run release 0.2.0, which would waste a large block after each takeover."""
+        return not any(0 < each < _SHARING_FORMAT for each in self.node.node_formats().values())
+
     def poll(self) -> None:
-        """Give back a block that another node has recalled. Call this once a second."""
+        """Notice the end of an upgrade, and give back a block that another node has recalled. Call it once a second."""
         self.ranges.poll()
+        if self.has_unordered_blocks and self.may_order():
+            self.has_unordered_blocks = False
+            for state in self._states.values():
+                state.restore_order()
+
         view, since = self.node.view, self._polled_ts
         self._polled_ts = view.snapshot
         recall = view.store.version_if_changed(_RECALL_KEY, since, view.snapshot) if self._states else None

@@ -88,6 +88,7 @@ class Node:
         self.identifiers = IdentifierAllocator(0)
         self._ids = itertools.count(1 << 20)
         self.sequences = SequenceAllocator(self)
+        self.formats: dict[str, int] = {}
         self.held: list[tuple[Proposal, Callable[[Verdict], None]]] | None = None
 
     @property
@@ -97,6 +98,9 @@ class Node:
     @property
     def next_transaction_id(self) -> Callable[[], int]:
         return lambda: next(self._ids)
+
+    def node_formats(self) -> dict[str, int]:
+        return self.formats
 
     def propose(self, proposal: Proposal, callback: Callable[[Verdict], None]) -> None:
         if self.held is not None:

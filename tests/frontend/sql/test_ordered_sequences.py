@@ -216,3 +216,16 @@ def test_lost_blocks_do_not_grow() -> None:
         highest = nodes.in_turn(2)[-1]
         nodes.sessions[turn % 2].execute(f"select setval('{nodes.name}', {highest})")
     assert highest < 20 * 4 * BLOCK_MIN
+
+
+@pytest.mark.parametrize("first_turn", range(2))
+def test_the_order_begins_when_the_last_node_has_been_upgraded(first_turn: int) -> None:
+    nodes = Nodes(2)
+    nodes.journal.formats = {"old": 6, "not connected": 0}
+    assert nodes.in_turn(4) == [1, BLOCK_MIN + 1, 2, BLOCK_MIN + 2]
+
+    del nodes.journal.formats["old"]
+    for allocator in nodes.allocators:
+        allocator.poll()
+    values = [BLOCK_MIN + 2, *nodes.draw(first_turn), *nodes.in_turn(6)]
+    assert values == sorted(set(values))
