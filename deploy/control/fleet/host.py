@@ -379,10 +379,11 @@ class FleetHost:
         self._nodes.announce_conditions(self._maintenance.damaged)
         has_started = self._links.present[self._own.name].has_been_ready
         started_at = self._started_at + (0 if has_started else WAKING_SECONDS)
-        for identifier, since in self._nodes.held.items():
+        for identifier, held_at in self._nodes.held.items():
+            since = max(held_at, self._supervisor.stopped_at(identifier))
             if since > max(started_at, machine.monotonic() - WAKING_SECONDS) and identifier != SYSTEM:
-                continue  # on a busy host, some cluster is always waking
-            if self._supervisor.condition(identifier).is_excused or self._nodes.comes_or_goes(identifier):
+                continue  # on a busy host, some cluster is always waking, restarting or being deleted
+            if self._supervisor.condition(identifier).is_excused or self._nodes.is_joining(identifier):
                 continue  # The status reports these as conditions of their clusters.
             if not await is_ready(self._store.directory(identifier)) and identifier in self._nodes.held:
                 return False

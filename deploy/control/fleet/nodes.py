@@ -100,15 +100,12 @@ class LocalNodes:
         lifecycle.on_cloned = self._on_cloned
         lifecycle.streams.save = lambda sender, report: context.control.change(lambda: self._reported(sender, report))
 
-    def comes_or_goes(self, identifier: str) -> bool:
-        """Check whether a node on this host is new or no longer wanted. Its first copy or its stop may take long."""
+    def is_joining(self, identifier: str) -> bool:
+        """Check whether a node on this host is a new member, which may take long to copy its cluster's data."""
         record = self._store.get(identifier)
         placement = self._state.placements.get(record.placement or SYSTEM) if record is not None else None
-        if record is None or placement is None:
-            return identifier != SYSTEM
-        states = [it.state for it in placement.all_nodes if (it.host, it.identifier) == (self._links.name, identifier)]
-        is_joining = "joining" in states and (record.membership is None or record.membership.is_member)
-        return is_joining or (not states and identifier != SYSTEM)
+        own = [node for node in placement.nodes if node.host == self._links.name] if placement is not None else []
+        return any(node.state == "joining" and node.identifier == identifier for node in own)
 
     def find(self, server_name: str) -> str | None:
         """Return the identifier of the node that other nodes reach under a TLS server name."""

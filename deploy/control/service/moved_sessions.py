@@ -183,8 +183,9 @@ class MovedSessions:
             self._listener.registry.start_at_random()
 
     def shed(self, order: Shed) -> None:
-        """Start moving some sessions."""
-        self._spawn(self._shed(order))
+        """Start moving some sessions. The order may have been meant for a predecessor that had tables and sessions."""
+        if self._node.listener is not None:
+            self._spawn(self._shed(order))
 
     def evacuate(self, order: Evacuate) -> None:
         """Move or end each session as soon as it has no transaction, unless the node has recovered by then."""
@@ -202,7 +203,7 @@ class MovedSessions:
                 if connection in self._listener.connections and not may_stay:
                     connection.terminate(_cannot_commit())
 
-        for each in list(self._listener.connections):
+        for each in list(self._listener.connections) if self._node.listener is not None else ():
             each.drain(leave)
 
     def take_socket(self, move: Move, connected: machine.Socket) -> None:
@@ -213,8 +214,11 @@ class MovedSessions:
             connected.close()
 
     def adopt(self, connected: machine.Socket) -> None:
-        """Start continuing the session that an origin sends on this socket."""
-        self._spawn(self._arrive(connected))
+        """Start continuing the session that an origin sends on this socket. A closed socket makes it ask again."""
+        if self._node.listener is None:
+            connected.close()
+        else:
+            self._spawn(self._arrive(connected))
 
     async def finish(self) -> None:
         """Return when no session needs the process. Without `may_forward`, end them like a node that stops."""

@@ -136,6 +136,7 @@ class _Cluster:
         handing_over: Held by the one client that polls a full channel. Thousands would use all CPU time.
         due_at: When the cluster must run even if it has no client.
         not_before, needed_not_before: The end of the pause after a failure, and its end if the node is needed.
+        stopped_at: When the last stop that this host has ordered ended. It is infinite during such a stop.
     """
 
     identifier: str
@@ -147,6 +148,7 @@ class _Cluster:
     not_before: float = 0.0
     needed_not_before: float = 0.0
     failures: int = 0
+    stopped_at: float = -math.inf
 
     @property
     def has_demand(self) -> bool:
@@ -270,6 +272,10 @@ class Supervisor:
         """Check whether the cluster has a process that is not paused."""
         cluster = self._clusters.get(identifier)
         return cluster is not None and cluster.process is not None and not cluster.process.is_paused
+
+    def stopped_at(self, identifier: str) -> float:
+        """Return when this host last restarted or removed a node (monotonic), or infinity while the node stops."""
+        return self._clusters[identifier].stopped_at if identifier in self._clusters else -math.inf
 
     def loads(self) -> dict[str, NodeLoad]:
         """Return the latest reports of the SQL nodes that are running, by identifier."""
@@ -772,6 +778,7 @@ class Supervisor:
         identifier = cluster.identifier
         assert cluster.process is process
         cluster.process = None
+        cluster.stopped_at = min(cluster.stopped_at, machine.monotonic())
 
         # The process of an earlier service is known to be gone only once a successor has had the directory's lock.
         if process.ready_at < math.inf or self._stopped_at.get(identifier) != math.inf:
@@ -857,6 +864,7 @@ class Supervisor:
             elif process.phase != "stopping":
                 process.phase, process.kill_at = "stopping", machine.monotonic() + SILENT_SECONDS_MAX
                 process.channel.send(Leave())
+            cluster.stopped_at = math.inf
 
             # A caller that gives up must not cancel the task that follows the process.
             await asyncio.shield(process.following)
