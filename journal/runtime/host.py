@@ -206,10 +206,13 @@ class KernelClockError:
 _SILENCE_MS_MAX = 3000
 
 
-def keep_alive(connection: socket.socket | None) -> None:
+def keep_alive(connection: socket.socket | None, *, may_stall: bool = False) -> None:
     """Set TCP keepalive and a user timeout, so that the kernel closes connections to unresponsive peers.
 
     Otherwise TCP would retransmit with growing backoff, and connections would recover slowly after a partition.
+
+    Args:
+        may_stall: Set no user timeout, because that would also end a connection whose peer only stops reading.
     """
     if connection is None or connection.family not in (socket.AF_INET, socket.AF_INET6):
         return
@@ -221,7 +224,7 @@ def keep_alive(connection: socket.socket | None) -> None:
         (socket.IPPROTO_TCP, system.TCP_KEEPIDLE, 1),
         (socket.IPPROTO_TCP, system.TCP_KEEPINTVL, 1),
         (socket.IPPROTO_TCP, system.TCP_KEEPCNT, 3),
-        (socket.IPPROTO_TCP, system.TCP_USER_TIMEOUT, _SILENCE_MS_MAX),
+        (socket.IPPROTO_TCP, system.TCP_USER_TIMEOUT, 0 if may_stall else _SILENCE_MS_MAX),
     ):
         if option is not None:
             connection.setsockopt(level, option, value)

@@ -93,6 +93,9 @@ class FleetPort:
             record = await self._peek(connected, _HEADER_BYTES + int.from_bytes(header[3:]))
             name = server_name(record[_HEADER_BYTES + 4 :])  # our own ClientHello fits in one record
             if name in self._handlers:
+                # If the other host's reset is lost, a proxied session would otherwise keep its locks forever. Its
+                # client may stop reading for any time.
+                keep_alive(connected, may_stall=True)
                 (tls, handler), reader = self._handlers[name], PeerReader()
                 reader.introduced = release
                 protocol = asyncio.StreamReaderProtocol(reader)

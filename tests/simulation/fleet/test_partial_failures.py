@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import socket
 import time
 from functools import partial
 from unittest.mock import patch
@@ -26,6 +27,7 @@ from tests.simulation.fleet.launcher import simulated
 from tests.simulation.fleet.operator_checks import answered
 from tests.simulation.fleet.system.boreal import BUCKET_URL
 from tests.simulation.fleet.system.kernel import kernel
+from tests.simulation.fleet.system.network import network
 from tests.simulation.fleet.trace import trace
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
@@ -230,6 +232,24 @@ def test_the_slow_stop_of_a_deleted_cluster_makes_no_host_unready() -> None:
         while fleet.running_nodes():
             assert {each.state for each in fleet.any_host().status().hosts} == {"up"}
             time.sleep(0.5)
+
+
+@pytest.mark.slow
+@simulated
+def test_every_connection_between_hosts_notices_that_its_other_end_is_gone() -> None:
+    """A reset that is sent during a cut is not repeated. Only a keepalive then ends an idle proxied session."""
+    fleet = Fleet(*REGIONS)
+    _, clients = open_shop(fleet)
+    fleet.settle()
+    through_witness = operations.url_through(clients[0].url, fleet.hosts_in(WEST)[0])
+    Client(clients[0].ledger, EAST, through_witness)
+    time.sleep(3)
+
+    computers = fleet.computers(fleet.hosts)
+    ends = [each for each in network.connected if each.peer and {each.computer, each.peer.computer} <= {*computers}]
+    between = [each for each in ends if each.peer and each.computer is not each.peer.computer]
+    assert between
+    assert all(each.options.get((socket.SOL_SOCKET, socket.SO_KEEPALIVE)) for each in between)
 
 
 @pytest.mark.timeout(7200)
