@@ -274,7 +274,7 @@ class SqlClient:
         where = f"{self._name} at {connection.node}"
 
         # Members have no strong reads here, so a lagging one may miss a commit. Gateways have them.
-        if self._positions().get(connection.node, math.inf) < self._ledger.drawn_position:
+        if self._member_positions().get(connection.node, math.inf) < self._ledger.drawn_position:
             work = replace(work, committed_max=0)
         try:
             rows = await connection.query(work.sql)
@@ -290,9 +290,9 @@ class SqlClient:
             raise
         self._cluster.trace(self._name, f"{work.sql} at {connection.node}: {len(rows)} rows")
         made.done(work, rows, where)
-        self._ledger.drawn_position = max(self._ledger.drawn_position, *self._positions().values(), 0)
+        self._ledger.drawn_position = max(self._ledger.drawn_position, *self._member_positions().values(), 0)
 
-    def _positions(self) -> dict[str, int]:
+    def _member_positions(self) -> dict[str, int]:
         """Return the position of each running member."""
         return {node.name: node.replica.frontier.position for node in self._cluster.nodes if node.replica is not None}
 
