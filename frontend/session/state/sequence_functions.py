@@ -110,7 +110,7 @@ class SessionSequenceFunctions:
         return -1
 
     def add_mark(self, mark: bytes) -> None:
-        """Implement `frontend.sql.ddl.sequence_allocator.Marks`. A query without a transaction commits nothing."""
+        """Implement `frontend.sql.ddl.sequence_allocator.Marks`. A query without a transaction commits no mark."""
         if self._block.transaction is not None:
             self._block.commit.add_sequence_mark(mark)
 
