@@ -32,6 +32,7 @@ import botocore.config
 import botocore.exceptions
 import psycopg
 
+from loadtest.builds import ROOT
 from loadtest.cpu_time import cpu_time_seconds
 from loadtest.target import foreign_environment, free_port
 
@@ -75,6 +76,8 @@ class Service:
     """
 
     flags: tuple[str, ...] = ()
+    tree = ROOT
+    """The source tree whose Boreal runs."""
 
     def __init__(self, directory: Path, **settings: object) -> None:
         self.data, self.log = directory / "service", directory / "log"
@@ -106,13 +109,16 @@ class Service:
         command = [sys.executable, "-m", "deploy.cli", "serve", "--data", str(self.data)]
         command += ["--pg-port", str(self.pg_port), "--api-port", str(self.api_port), *self.flags]
         settings = {f"BOREAL_{name.upper()}": str(value) for name, value in self.settings.items()}
+        if self.tree != ROOT:
+            # Processes that start in another directory would import the installed checkout.
+            settings["PYTHONPATH"] = str(self.tree)
         with self.log.open("ab") as log:
             self.process = subprocess.Popen(
                 command,
                 stdout=subprocess.PIPE,
                 stderr=log,
                 env=foreign_environment() | settings,
-                cwd=Path(__file__).parent.parent,
+                cwd=self.tree,
             )
         assert self.process.stdout is not None
         if b"ready" not in self.process.stdout.readline():

@@ -6,7 +6,7 @@ python -m loadtest.report --render               rewrite the page and the charts
 python -m loadtest.report --only SECTION ...     measure these sections, and keep the others
 
 The sections of `commands.py` and `regions` are measured only with `--only`, because some take hours, need root or
-install Wagtail. A whole run keeps them.
+install Wagtail. A whole run keeps them. `regions` needs Debian's mariadb-server, galera-4 and galera-arbitrator-4.
 """
 
 from __future__ import annotations
@@ -33,11 +33,14 @@ def main() -> None:
     mode.add_argument("--quick", action="store_true", help="use tiny data sets and mark the page as a placeholder")
     mode.add_argument("--render", action="store_true", help="use the saved results instead of measuring")
     mode.add_argument("--only", nargs="+", choices=[*page.SECTIONS, *COMMANDS], help="measure only these sections")
+    parser.add_argument("--remark", help="with --only, a sentence for the page about the machine's other work")
     parser.add_argument("--allow-dirty", action="store_true", help="measure even with uncommitted changes")
     parser.add_argument(
         "--output", type=Path, default=ROOT / "docs" / "reference", metavar="DIR", help="default: docs/reference"
     )
     arguments = parser.parse_args()
+    if arguments.remark and not arguments.only:
+        parser.error("--remark requires --only")
     try:
         from loadtest.report import charts, measure
     except ModuleNotFoundError as error:
@@ -62,7 +65,7 @@ def main() -> None:
     except (OSError, msgspec.DecodeError) as error:
         sys.exit(f"cannot read {saved}: {error}; run without --render and --only to measure again")
     for name in arguments.only or ():
-        save(results := measure.measure_again(results, name), saved)
+        save(results := measure.measure_again(results, name, arguments.remark), saved)
     for name, measurements in results.workloads.items():
         charts.draw(page.SECTIONS[name].title, measurements, directory / f"{name}.svg")
     path = arguments.output / "benchmarks.md"

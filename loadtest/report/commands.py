@@ -51,6 +51,18 @@ COMMANDS = {
         "including CPU time and TLS handshakes, divided by the mean round trip. Up to a count of 100, p99 is the "
         "maximum. Clients connect to the host of their region's voter, so they are not proxied.",
     ),
+    "locks": Command(
+        "Locks in two regions",
+        "loadtest.regions locks",
+        "On the same links, one client in each region repeats a transaction for 8 s, at READ COMMITTED and without "
+        "retries, on tables that have had no conflict before. The figures are whole latencies after the first fifth of "
+        "that time, including CPU time, divided by the mean round trip. `new-order` is that of TPC-C, with one "
+        "warehouse per region. `own-rows` reads and updates five rows that its region has inserted. `job-batch` claims "
+        "20 jobs of a common queue with FOR UPDATE SKIP LOCKED, deletes them and commits. `random-rows` updates two of "
+        "100,000 rows, and `one-row` the same row in both regions. `update-after-insert` updates the row that the "
+        "previous transaction has inserted. `advisory-lock` locks a key of its region with `pg_advisory_xact_lock`, "
+        "and updates a row.",
+    ),
     "throughput": Command(
         "More gateways and storage nodes",
         "tests.scale throughput",

@@ -22,6 +22,7 @@ from loadtest.application_queries import QUERIES, Query
 from loadtest.builds import ROOT, wait_until_idle
 from loadtest.cpu_time import Times
 from loadtest.datasets import connect, loaded_servers
+from loadtest.regions import galera
 from loadtest.report import two_regions
 from loadtest.report.commands import COMMANDS
 from loadtest.report.page import REGIONS, SECTIONS
@@ -59,15 +60,16 @@ def has_uncommitted_changes() -> bool:
     return bool(_git("status", "--porcelain", "--", ".", ":!docs/reference/benchmarks*"))
 
 
-def measure_again(saved: Results, name: str) -> Results:
-    """Return the results with one section measured anew."""
+def measure_again(saved: Results, name: str, remark: str | None) -> Results:
+    """Return the results with one section measured anew, for which the page also shows `remark`."""
     new, outputs = measure_all(quick=saved.quick, only=name), dict(saved.outputs)
     if name in COMMANDS:
         outputs[name] = COMMANDS[name].run()
         print(outputs[name], flush=True)
     merged = saved.workloads | new.workloads
     workloads = {each: merged[each] for each in SECTIONS if each in merged}
-    return replace(saved, workloads=workloads, outputs=outputs, separate=saved.separate | {name: new.environment})
+    environment = replace(new.environment, remark=remark) if remark else new.environment
+    return replace(saved, workloads=workloads, outputs=outputs, separate=saved.separate | {name: environment})
 
 
 def measure_all(*, quick: bool, only: str | None = None) -> Results:
@@ -87,6 +89,7 @@ def measure_all(*, quick: bool, only: str | None = None) -> Results:
         "startup": _startup(sizes),
     }
     if only == REGIONS:
+        environment = replace(environment, mariadb_version=galera.version())
         workloads[REGIONS] = _regions(sizes)
     measured = {}
     for name, measurements in workloads.items():

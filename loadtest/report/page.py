@@ -102,6 +102,14 @@ SECTIONS = {
     ),
 }
 
+_GALERA = (
+    "MariaDB {} with Galera has a node in each region and an arbitrator in that of Boreal's witness, over the same "
+    "links. Users connect to their region's node. It has `wsrep_sync_wait = 1`, so that reads see all earlier commits, "
+    "and `innodb_flush_log_at_trx_commit = 1`. Its isolation level is the one that a row names, or else READ "
+    "COMMITTED. Its locks hold only on one node, so a conflict between the regions fails a transaction, which is "
+    "retried. It gets a SELECT in place of each RETURNING of TPC-C, and Wagtail uses its own search code for MySQL. "
+    "Both ratios are to PostgreSQL."
+)
 _FIRST_RUN_ON_A_FLEET = "2027-01-04"
 _ON_A_FLEET = (
     "Boreal's nodes are a cluster of a fleet with three hosts. They use TLS between them, which this PostgreSQL build "
@@ -145,7 +153,7 @@ def _origin(name: str, results: Results) -> Iterator[str]:
         yield _paragraph(
             f"Measured separately on {own.date} with `python -m loadtest.report --only {name}`, at commit "
             f"`{own.commit[:12]}`{' with uncommitted changes' * own.uncommitted_changes}, on {own.cores} cores with a "
-            f"load average of {own.load_average}."
+            f"load average of {own.load_average}. {own.remark or ''}"
         )
 
 
@@ -219,19 +227,26 @@ def _workload(name: str, measurements: list[Measurement], results: Results) -> I
     if name == "pgbench-three-nodes":
         is_old = results.separate.get(name, results.environment).date < _FIRST_RUN_ON_A_FLEET
         yield _paragraph(_WITHOUT_A_FLEET if is_old else _ON_A_FLEET)
+    if has_galera := all(each.galera for each in measurements):
+        yield _paragraph(_GALERA.format(results.separate[name].mariadb_version))
     yield from _origin(name, results)
     yield f"![{section.title}: bar chart of the ratios in the table below](benchmarks/{name}.svg)"
     has_cpu = all(each.cpu_ratios for each in measurements)
+    ratio_headings = ["Galera", "Boreal's ratio", "Galera's ratio"] if has_galera else ["Ratio"]
     yield _table(
-        ["Measurement", "Unit", "Boreal", "PostgreSQL", "Ratio", *["Ratio of CPU time"] * has_cpu],
-        [
-            [each.name, each.unit, _range(each.boreal), _range(each.postgresql), _range(each.ratios, format_ratio)]
-            + ([format_ratio(statistics.median(each.cpu_ratios))] if has_cpu else [])
-            for each in measurements
-        ],
+        ["Measurement", "Unit", "Boreal", "PostgreSQL", *ratio_headings, *["Ratio of CPU time"] * has_cpu],
+        [_row(each) + ([format_ratio(statistics.median(each.cpu_ratios))] if has_cpu else []) for each in measurements],
     )
     if failed := sum(each.failed_transactions for each in measurements):
         yield f"Transactions that failed on Boreal despite retries, and are not counted as throughput: {failed:,}."
+
+
+def _row(measurement: Measurement) -> list[str]:
+    values, ratios = [measurement.boreal, measurement.postgresql], [measurement.ratios]
+    if galera := measurement.of_galera:
+        values.append(galera.boreal)
+        ratios.append(galera.ratios)
+    return [measurement.name, measurement.unit, *map(_range, values), *(_range(each, format_ratio) for each in ratios)]
 
 
 def _range(values: list[float], show: Callable[[float], str] = format_number) -> str:

@@ -26,7 +26,10 @@ class Sizes(msgspec.Struct, frozen=True):
 
 
 class Environment(msgspec.Struct, frozen=True):
-    """The source code, machine and software of a run. `load_average` is for the minute before it."""
+    """The source code, machine and software of a run. `load_average` is for the minute before it.
+
+    `remark` is what the person who has measured says about the machine, such as its other work.
+    """
 
     commit: str
     uncommitted_changes: bool
@@ -38,12 +41,15 @@ class Environment(msgspec.Struct, frozen=True):
     python_version: str
     postgresql_version: str
     postgresql_settings: dict[str, str]
+    mariadb_version: str | msgspec.UnsetType = msgspec.UNSET
+    remark: str | msgspec.UnsetType = msgspec.UNSET
 
 
 class Measurement(msgspec.Struct, frozen=True):
     """One table row: each server's value in each round, and the transactions that failed on Boreal in all rounds.
 
-    `cpu_ratios` has PostgreSQL's CPU time divided by Boreal's in each round, where that is measured.
+    `cpu_ratios` has PostgreSQL's CPU time divided by Boreal's in each round, where that is measured. `galera` has
+    the latencies of MariaDB with Galera, which only the comparison in two regions measures.
     """
 
     name: str
@@ -52,6 +58,12 @@ class Measurement(msgspec.Struct, frozen=True):
     postgresql: list[float]
     failed_transactions: int = 0
     cpu_ratios: list[float] = []
+    galera: list[float] | msgspec.UnsetType = msgspec.UNSET
+
+    @property
+    def of_galera(self) -> Measurement | None:
+        """Return the same row with Galera in Boreal's place, or None if Galera was not measured."""
+        return Measurement(self.name, self.unit, self.galera, self.postgresql) if self.galera else None
 
     @property
     def ratios(self) -> list[float]:

@@ -1,4 +1,4 @@
-"""TPC-C and Wagtail with users in two regions, on a fleet and on PostgreSQL with a synchronous standby.
+"""TPC-C and Wagtail with users in two regions, on a fleet, on PostgreSQL with a synchronous standby, and on Galera.
 
 `python -m loadtest.report --only regions` runs this. The first run installs Wagtail into `build/`.
 """
@@ -16,13 +16,16 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from itertools import chain
 from pathlib import Path
+from typing import cast
 
 import psycopg
 from psycopg import IsolationLevel
 
 from loadtest.builds import ROOT
 from loadtest.postgresql import PostgresServer, client
+from loadtest.regions.galera import GaleraCluster, Session
 from loadtest.regions.wan import delayed_port, wan_fleet
 from loadtest.replicated import Standby, make_synchronous
 from loadtest.report.results import Measurement
@@ -36,6 +39,8 @@ WAGTAIL = "wagtail==8.1.1"
 SCALE = Scale(warehouses=4, customers=100, items=2000)
 """Each warehouse has one terminal. The regions have the warehouses alternately."""
 ATTEMPTS_MAX = 100
+_MARIADB = "mariadb:"
+"""Precedes the port in the address of a Galera node. The other addresses are libpq's connection strings."""
 _SHOWN = {transactions.new_order: "New-Order", transactions.payment: "Payment"}
 _DECK = [*_SHOWN] * 10 + [transactions.order_status, transactions.delivery, transactions.stock_level]
 
@@ -53,12 +58,14 @@ def measure(rounds: int, seconds: float) -> Iterator[Measurement]:
         # The migrations have hundreds of commits, so they run without delay, and Boreal gets their result.
         subprocess.run([*program, local := f"{primary.dsn} port={primary.port}", "install"], check=True)
         dump = subprocess.check_output([client("pg_dump"), "--no-owner", "--rows-per-insert=100", local])
+        galera = stack.enter_context(_galera(program))
         systems = [stack.enter_context(wan_fleet()).create_endpoints(), stack.enter_context(_with_standby(primary))]
         with psycopg.connect(systems[0][0], autocommit=True) as connection:
             connection.execute(re.sub(rb"(?m)^\\(un)?restrict .*", b"", dump), prepare=False)
         for near, _ in systems:
             with psycopg.connect(near, autocommit=True) as connection:
                 load(connection, SCALE)
+        systems.append(galera)
         for level in (IsolationLevel.READ_COMMITTED, IsolationLevel.REPEATABLE_READ):
             users = [
                 [stack.enter_context(_terminal(each[n % 2], n + 1, level)) for n in range(SCALE.warehouses)]
@@ -66,7 +73,7 @@ def measure(rounds: int, seconds: float) -> Iterator[Measurement]:
             ]
             yield from _compare(f"TPC-C {{}}, {level.name.replace('_', ' ').lower()}", users, rounds, seconds)
         for near, _ in systems:
-            with psycopg.connect(near, autocommit=True) as connection:
+            with _connect(near, IsolationLevel.READ_COMMITTED) as connection:
                 if problems := violated(connection):
                     raise RuntimeError(f"TPC-C's consistency conditions do not hold: {problems}")
         users = [[stack.enter_context(_wagtail([*program, each[n], str(n)])) for n in (0, 1)] for each in systems]
@@ -82,21 +89,46 @@ def _with_standby(primary: PostgresServer) -> Iterator[list[str]]:
         yield [f"host=127.0.0.1 port={port} user=postgres dbname=postgres" for port in (primary.port, far_port)]
 
 
+@contextmanager
+def _galera(wagtail: list[str]) -> Iterator[list[str]]:
+    """Run a Galera cluster with the tables of Wagtail and TPC-C, and yield its address for each region."""
+    with GaleraCluster() as cluster:
+        addresses = [f"{_MARIADB}{port}" for port in cluster.ports]
+        subprocess.run([*wagtail, addresses[0], "install"], check=True)
+        with Session(cluster.ports[0]) as session:
+            session.load_tpcc(SCALE)
+        cluster.grow()
+        yield addresses
+
+
+@contextmanager
+def _connect(address: str, level: IsolationLevel) -> Iterator[transactions.Connection]:
+    if address.startswith(_MARIADB):
+        with Session(int(address.removeprefix(_MARIADB))) as session:
+            session.execute(f"SET SESSION TRANSACTION ISOLATION LEVEL {level.name.replace('_', ' ')}")
+            yield cast(transactions.Connection, session)
+        return
+
+    # Preparing a statement would cost PostgreSQL's far users a round trip, which rounds this short do not recover.
+    with psycopg.connect(address, autocommit=True, prepare_threshold=None) as connection:
+        connection.isolation_level = level
+        yield connection
+
+
 def _compare(title: str, systems: list[list[User]], rounds: int, seconds: float) -> Iterator[Measurement]:
-    """Alternate between Boreal's users and PostgreSQL's. Those with an even index are in the near region."""
-    medians: dict[str, tuple[list[float], list[float]]] = {}
+    """Alternate between the users of Boreal, PostgreSQL and Galera. Those with an even index are in the near region."""
+    medians: dict[str, list[list[float]]] = {}
     with ThreadPoolExecutor(sum(map(len, systems))) as threads:
-        list(threads.map(lambda user: user(0.0), systems[0] + systems[1]))  # fills the caches
-        for system in [0, 1] * rounds:
+        list(threads.map(lambda user: user(0.0), chain(*systems)))  # fills the caches
+        for system in [0, 1, 2] * rounds:
             found = list(threads.map(lambda user: user(seconds), systems[system]))
             for side, region in enumerate(("Near", "Far")):
                 for name in found[side]:
                     median = statistics.median(one for each in found[side::2] for one in each[name])
-                    medians.setdefault(f"{region}: {title.format(name)}", ([], []))[system].append(
-                        round(1000 * median, 2)
-                    )
-    for name, (ours, theirs) in medians.items():
-        yield Measurement(name, "ms", ours, theirs)
+                    by_system = medians.setdefault(f"{region}: {title.format(name)}", [[], [], []])
+                    by_system[system].append(round(1000 * median, 2))
+    for name, (boreal, postgresql, galera) in medians.items():
+        yield Measurement(name, "ms", boreal, postgresql, galera=galera)
 
 
 @contextmanager
@@ -116,9 +148,7 @@ def _terminal(address: str, warehouse: int, level: IsolationLevel) -> Iterator[U
             if kind in _SHOWN:
                 samples[_SHOWN[kind]].append(taken)
 
-    # Preparing a statement would cost PostgreSQL's far users a round trip, which rounds this short do not recover.
-    with psycopg.connect(address, autocommit=True, prepare_threshold=None) as connection:
-        connection.isolation_level = level
+    with _connect(address, level) as connection:
         yield use
 
 
@@ -140,7 +170,7 @@ def _make_project(directory: Path) -> list[str]:
     binaries = ROOT / "build" / "wagtail" / "bin"
     if not (binaries / "pip").exists():
         subprocess.run([sys.executable, "-m", "venv", binaries.parent], check=True)
-    subprocess.run([binaries / "pip", "install", "-q", WAGTAIL, "psycopg[binary]"], check=True)
+    subprocess.run([binaries / "pip", "install", "-q", WAGTAIL, "psycopg[binary]", "PyMySQL"], check=True)
     subprocess.run([binaries / "wagtail", "start", "cms", directory], check=True, stdout=subprocess.DEVNULL)
     return [str(binaries / "python"), str(shutil.copy(Path(__file__).with_name("wagtail_user.py"), directory))]
 

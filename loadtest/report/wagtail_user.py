@@ -3,6 +3,8 @@
     python wagtail_user.py CONNECTION_STRING install
     python wagtail_user.py CONNECTION_STRING REGION
 
+A connection string `mariadb:PORT` stands for a node of Galera.
+
 The second form reads a number of seconds from each line of input, makes requests for that long, and prints their
 latencies in seconds as JSON. Requests pass through all of Django's middleware, but not through a socket.
 """
@@ -15,12 +17,14 @@ from collections.abc import Callable
 from typing import Any
 
 import django
+import pymysql
 from django.conf import settings
 from django.core.management import call_command
 from django.db import OperationalError
 from psycopg.conninfo import conninfo_to_dict
 
 PAGES, THINK_SECONDS, ATTEMPTS_MAX = 10, 0.1, 20
+MARIADB_DEADLOCK = 1213
 
 
 def install() -> None:
@@ -44,7 +48,8 @@ def status_of(request: Callable[[], Any]) -> int:
         try:
             return int(request().status_code)
         except OperationalError as error:
-            if getattr(error.__cause__, "sqlstate", "") not in ("40001", "40P01"):
+            is_conflict = getattr(error.__cause__, "sqlstate", "") in ("40001", "40P01")
+            if not is_conflict and error.args[0] != MARIADB_DEADLOCK:
                 raise
             print(f"Wagtail has failed a request, which is repeated: {error}", file=sys.stderr)
     return 500
@@ -80,11 +85,19 @@ def use(region: str) -> None:
         print(json.dumps(samples), flush=True)
 
 
+def database_at(address: str) -> dict[str, Any]:
+    """Return Django's settings for a database. Its MySQL backend defaults to READ COMMITTED."""
+    if address.startswith("mariadb:"):
+        pymysql.install_as_MySQLdb()
+        login = {"HOST": "127.0.0.1", "PORT": address.removeprefix("mariadb:"), "USER": "root"}
+        return {"ENGINE": "django.db.backends.mysql", "NAME": "bench", **login, "OPTIONS": {"ssl_disabled": True}}
+    options = conninfo_to_dict(address)
+    return {"ENGINE": "django.db.backends.postgresql", "NAME": options.pop("dbname"), "OPTIONS": options}
+
+
 if __name__ == "__main__":
     os.environ["DJANGO_SETTINGS_MODULE"] = "cms.settings.dev"
-    options = conninfo_to_dict(sys.argv[1])
-    database = {"ENGINE": "django.db.backends.postgresql", "NAME": options.pop("dbname"), "CONN_MAX_AGE": None}
-    settings.DATABASES = {"default": {**database, "OPTIONS": options}}
+    settings.DATABASES = {"default": {**database_at(sys.argv[1]), "CONN_MAX_AGE": None}}
     settings.DEBUG = False
     django.setup()
     if sys.argv[2] == "install":

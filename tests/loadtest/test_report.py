@@ -67,6 +67,17 @@ def test_two_regions_come_first_and_do_not_count_in_the_summary() -> None:
     assert text.index("regions.svg") < text.index("Of 1 measurements")
 
 
+def test_galera_has_its_own_column_and_ratio() -> None:
+    saved = read(REFERENCE / "benchmarks" / "results.json")
+    workloads = saved.workloads | {REGIONS: [Measurement("far", "ms", [2], [8], galera=[1])]}
+    separate = {REGIONS: replace(saved.environment, mariadb_version="10.11", remark="It was busy.")}
+    text = " ".join(render(replace(saved, workloads=workloads, separate=separate)).split())
+    assert "| Boreal | PostgreSQL | Galera | Boreal's ratio | Galera's ratio |" in text
+    assert "| 8.00 (8.00 to 8.00) | 1.00 (1.00 to 1.00) | 4.00 (4.00 to 4.00) | 8.00 (8.00 to 8.00) |" in text
+    assert "MariaDB 10.11 with Galera" in text
+    assert "It was busy." in text
+
+
 def test_a_section_that_was_measured_separately_names_its_commit() -> None:
     saved = read(REFERENCE / "benchmarks" / "results.json")
     separate = {name: replace(saved.environment, commit=name) for name in ("bulk", "skew")}
