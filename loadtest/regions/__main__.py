@@ -3,7 +3,6 @@
     python -m loadtest.regions join        a member with an empty disk joins under load and becomes a voter (minutes)
     python -m loadtest.regions hot         both regions write the same hundred rows (30 s)
     python -m loadtest.regions round-trips what statements cost in each region of a fleet, while both write (2 min)
-    python -m loadtest.regions locks       what locks cost in each region, without retries, while both work (2 min)
 
 Each command prints a table. With --json FILE, it also writes the results as JSON.
 """
@@ -14,7 +13,7 @@ import argparse
 import json
 from pathlib import Path
 
-from loadtest.regions import hot, join, locks, round_trips
+from loadtest.regions import hot, join, round_trips
 
 
 def main() -> None:
@@ -42,11 +41,6 @@ def main() -> None:
     command.add_argument("--seconds", type=float, default=7.0, help="for each operation")
     command.add_argument("--wakes", type=int, default=3, help="in each region")
     command.set_defaults(run=lambda given: round_trips.run(given.seconds, given.wakes))
-    command = commands.add_parser("locks", help="transactions that lock, in round trips in each region of a fleet")
-    command.add_argument("--only", nargs="+", choices=locks.WORKLOADS, default=list(locks.WORKLOADS))
-    command.add_argument("--seconds", type=float, default=8.0, help="for each workload")
-    command.add_argument("--commit", help="measure the Boreal of this commit instead of the working tree's")
-    command.set_defaults(run=lambda given: locks.run(given.only, given.seconds, given.commit))
     for command in commands.choices.values():
         command.add_argument("--json", type=Path, metavar="FILE", help="also write the figures to this file")
     given = parser.parse_args()

@@ -53,7 +53,7 @@ COMMANDS = {
     ),
     "locks": Command(
         "Locks in two regions",
-        "loadtest.regions locks",
+        "loadtest.locks",
         "On the same links, one client in each region repeats a transaction for 8 s, at READ COMMITTED and without "
         "retries, on tables that have had no conflict before. The figures are whole latencies after the first fifth of "
         "that time, including CPU time, divided by the mean round trip. `new-order` is that of TPC-C, with one "

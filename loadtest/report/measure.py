@@ -17,12 +17,11 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from loadtest import applications, bulk, compare, operators, patterns, shop, single_node, tpch
+from loadtest import applications, bulk, compare, galera, operators, patterns, shop, single_node, tpch
 from loadtest.application_queries import QUERIES, Query
 from loadtest.builds import ROOT, wait_until_idle
 from loadtest.cpu_time import Times
 from loadtest.datasets import connect, loaded_servers
-from loadtest.regions import galera
 from loadtest.report import two_regions
 from loadtest.report.commands import COMMANDS
 from loadtest.report.page import REGIONS, SECTIONS

@@ -108,7 +108,7 @@ _GALERA = (
     "and `innodb_flush_log_at_trx_commit = 1`. Its isolation level is the one that a row names, or else READ "
     "COMMITTED. Its locks hold only on one node, so a conflict between the regions fails a transaction, which is "
     "retried. It gets a SELECT in place of each RETURNING of TPC-C, and Wagtail uses its own search code for MySQL. "
-    "Both ratios are to PostgreSQL."
+    "Its client is PyMySQL, which is pure Python, unlike psycopg. Both ratios are to PostgreSQL."
 )
 _FIRST_RUN_ON_A_FLEET = "2027-01-04"
 _ON_A_FLEET = (
@@ -231,6 +231,8 @@ def _workload(name: str, measurements: list[Measurement], results: Results) -> I
         yield _paragraph(_GALERA.format(results.separate[name].mariadb_version))
     yield from _origin(name, results)
     yield f"![{section.title}: bar chart of the ratios in the table below](benchmarks/{name}.svg)"
+
+    # A table has the columns for Galera and for CPU time only if all its rows have these figures.
     has_cpu = all(each.cpu_ratios for each in measurements)
     ratio_headings = ["Galera", "Boreal's ratio", "Galera's ratio"] if has_galera else ["Ratio"]
     yield _table(

@@ -24,8 +24,8 @@ import psycopg
 from psycopg import IsolationLevel
 
 from loadtest.builds import ROOT
+from loadtest.galera import GaleraCluster, Session
 from loadtest.postgresql import PostgresServer, client
-from loadtest.regions.galera import GaleraCluster, Session
 from loadtest.regions.wan import delayed_port, wan_fleet
 from loadtest.replicated import Standby, make_synchronous
 from loadtest.report.results import Measurement

@@ -14,7 +14,7 @@ from typing import cast
 
 import pytest
 
-from loadtest.regions import locks
+from loadtest import locks
 from loadtest.regions.measure import Times, print_table
 from loadtest.regions.wan import BACK_MS, OUT_MS, ROUND_TRIP_MS
 from loadtest.tpcc import transactions
@@ -55,7 +55,7 @@ def test_a_lock_workload_counts_failures_and_detects_lost_updates() -> None:
 @pytest.mark.release
 def test_locks(tmp_path: Path) -> None:
     file = tmp_path / "figures"
-    run("loadtest.regions", "locks", "--seconds", "1", "--json", str(file))
+    run("loadtest.locks", "--seconds", "1", "--json", str(file))
     found = json.loads(file.read_text())
     assert list(found) == list(locks.WORKLOADS)
     assert all(region["commits"] for regions in found.values() for region in regions)
@@ -64,7 +64,7 @@ def test_locks(tmp_path: Path) -> None:
 @pytest.mark.release
 @pytest.mark.skipif(shutil.which("garbd") is None, reason="needs mariadb-server, galera-4 and galera-arbitrator-4")
 def test_galera_runs_tpcc_on_both_nodes_and_cannot_bypass_the_delay() -> None:
-    from loadtest.regions.galera import GaleraCluster, Session  # only the `load` extra has PyMySQL
+    from loadtest.galera import GaleraCluster, Session  # only the `load` extra has PyMySQL
 
     scale, chance = Scale(warehouses=2, districts=2, customers=20, items=50), TpccRandom(0)
     with GaleraCluster() as cluster:

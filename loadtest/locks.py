@@ -1,11 +1,16 @@
 """What locks cost in each region of a fleet, in round trips between the regions, while both run the same workload.
 
+    python -m loadtest.locks                      all workloads (2 min)
+    python -m loadtest.locks --commit COMMIT      the same on another commit's Boreal
+
 Transactions run at READ COMMITTED and are never retried. Each workload has tables of its own, which have had no
 conflict before it starts. A failed transaction is counted by its SQLSTATE, and a wrong result ends the run.
 """
 
 from __future__ import annotations
 
+import argparse
+import json
 import random
 import statistics
 import time
@@ -15,6 +20,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import asdict, dataclass, field
 from functools import partial
+from pathlib import Path
 from typing import NamedTuple
 
 import psycopg
@@ -247,3 +253,20 @@ def cells(regions: Sequence[Outcomes]) -> list[object]:
         row.append(f"{each.commits} ({each.commits / max(all_commits, 1):.0%})")
         row.append(", ".join(f"{count} ({state})" for state, count in Counter(each.failures).items()) or "0")
     return row
+
+
+def main() -> None:
+    """Run the benchmark from the command line."""
+    parser = argparse.ArgumentParser(prog="python -m loadtest.locks", description=__doc__.splitlines()[0])
+    parser.add_argument("--only", nargs="+", choices=WORKLOADS, default=list(WORKLOADS))
+    parser.add_argument("--seconds", type=float, default=8.0, help="for each workload")
+    parser.add_argument("--commit", help="measure the Boreal of this commit instead of the working tree's")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="also write all latencies to this file")
+    given = parser.parse_args()
+    found = run(given.only, given.seconds, given.commit)
+    if given.json:
+        given.json.write_text(json.dumps(found, indent=1))
+
+
+if __name__ == "__main__":
+    main()

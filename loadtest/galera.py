@@ -1,4 +1,4 @@
-"""MariaDB with Galera over the links of `wan.py`: a node in each of two regions, and an arbitrator in the third.
+"""MariaDB with Galera over the links of `regions/wan.py`: a node in two regions, and an arbitrator in the third.
 
 It needs Debian's packages mariadb-server, galera-4 and galera-arbitrator-4, and does not use their system service.
 
