@@ -174,9 +174,6 @@ class Switches:
             has no open change stream, and fetches a missing value from a storage node.
         feed_relays: gateways and storage nodes pass the journal's events on to others. The member has more than eight
             receivers of their kind in their region; a receiver returns to the member when its relay is late.
-        lock_leases: a node grants locks without asking its region's lock manager. The lock is a writer's on a table
-            that no DDL wants, or on a row of a table that no other node has locked recently and that no other
-            transaction of the node may conflict with. The manager recalls the lease before it decides otherwise.
         literal_lifting: statements that differ only in literals share a plan. A literal that the plan depends on is
             part of the cache key.
         list_lifting: statements that differ only in the length of an IN list share a plan, in which the list is an
@@ -216,13 +213,8 @@ class Switches:
             process has reached the journal position that the main process keeps in shared memory.
         direct_reads: a secondary process reads the table files of its main process, and sends no message. It has all
             writes that the files lack in memory, so none of them belongs to a large transaction.
-        row_claims: a secondary process locks a row without a message, although other processes write its table. The
-            node is a single node, and shared memory shows that no other process has or awaits a lock that may conflict,
-            and that the secondary process has the commits of the earlier holders.
         waits_by_key: a statement waits only for those commits in flight between regions that write what it reads. They
             change no definitions, and the session has no open cursor.
-        busy_queues: SKIP LOCKED asks for any of several rows without trying the first alone. The lock manager is in
-            another region, and the table's first row was locked the last time.
     """
 
     # Planner rewrites
@@ -324,7 +316,6 @@ class Switches:
     row_counts: bool = True
     feed_shares: bool = True
     feed_relays: bool = True
-    lock_leases: bool = True
 
     # Sessions
     literal_lifting: bool = True
@@ -346,9 +337,7 @@ class Switches:
     password_cache: bool = True
     shared_position: bool = True
     direct_reads: bool = True
-    row_claims: bool = True
     waits_by_key: bool = True
-    busy_queues: bool = True
 
 
 ENABLED = Switches()

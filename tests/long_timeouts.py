@@ -10,13 +10,8 @@ from deploy.tools.cli.main import main
 from tests.tiny_thresholds import replace_constants
 
 TIMEOUTS = {
-    "frontend.services.region": {
-        "ANSWER_SECONDS_MAX": 3600.0,
-        "MISSED_SECONDS": 3600.0,
-        "PROBES_MAX": 10**6,
-        "DISTANT_PROBES_MAX": 10**6,
-    },
-    "frontend.services.locks.cluster_manager": {"REPORT_SECONDS_MAX": 3600.0},
+    "frontend.services.region": {"ANSWER_SECONDS_MAX": 3600.0, "MISSED_SECONDS": 3600.0},
+    "frontend.locks.peers": {"PROBES_MAX": 10**6, "JOIN_SECONDS_MAX": 3600.0},
     "journal.channel": {"SILENT_SECONDS": 3600.0},
     "journal.raft.disks": {"SLOW_SECONDS": 3600.0},  # A leadership transfer can fail a large transaction.
     "journal.raft.links": {"MARGIN_SECONDS": 3600.0, "LIMIT_SECONDS_MAX": 3600.0},

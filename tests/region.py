@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
-from pathlib import Path
 
 from loadtest.target import free_port
 from tests.server import ScaleOut, Server
@@ -24,7 +23,7 @@ def region(
     module: str = "tests.long_timeouts",
     **settings: str,
 ) -> Iterator[list[Server]]:
-    """Start `count` voting members in one region, and yield them once all agree on the lock manager, which is first.
+    """Start `count` voting members in one region, and yield them once all agree on the coordinator, which is first.
 
     Args:
         is_split: Put each node into a region of its own instead, for comparison.
@@ -43,7 +42,7 @@ def region(
     with ExitStack() as stack:
         with ThreadPoolExecutor(count) as pool:  # a member is ready only when a majority is running
             list(pool.map(stack.enter_context, nodes))
-        yield nodes if is_split else manager_first(nodes)
+        yield nodes if is_split else coordinator_first(nodes)
 
 
 @contextmanager
@@ -56,39 +55,28 @@ def gateway_region(
     for node in cluster.nodes:
         node.module = module
     with cluster:
-        yield manager_first(cluster.gateways + (cluster.members if is_mixed else []))
+        yield coordinator_first(cluster.gateways + (cluster.members if is_mixed else []))
 
 
-def manager_first(nodes: list[Server]) -> list[Server]:
-    """Wait until the nodes' logs show that all know each other and agree on the lock manager; put that node first."""
+def coordinator_first(nodes: list[Server]) -> list[Server]:
+    """Wait until the nodes' logs show that all know each other and agree on the coordinator; put that node first."""
     deadline = time.monotonic() + FORMED_SECONDS_MAX
     names = {node.settings["node_name"] for node in nodes}
     while True:
         views = [_view_of(node) for node in nodes]
-        manager = views[0][1]
-        if all(view == (names, manager) for view in views):
-            return sorted(nodes, key=lambda node: node.settings["node_name"] != manager)
+        coordinator = views[0][1]
+        if all(view == (names, coordinator) for view in views):
+            return sorted(nodes, key=lambda node: node.settings["node_name"] != coordinator)
         assert time.monotonic() < deadline, f"the region has not formed: {views}"
         time.sleep(0.05)
 
 
-def cluster_manager(logs: Mapping[str, Path]) -> str:
-    """Wait until the logs of these nodes agree that one of them manages the locks between regions; return its name."""
-    deadline = time.monotonic() + FORMED_SECONDS_MAX
-    while True:
-        found = {"".join(re.findall(r"(\S+) now manages the locks b", log.read_text())[-1:]) for log in logs.values()}
-        if len(found) == 1 and found <= logs.keys():
-            return found.pop()
-        assert time.monotonic() < deadline, f"the nodes disagree: {found}"
-        time.sleep(0.05)
-
-
 def _view_of(node: Server) -> tuple[set[str], str]:
-    """Return the live nodes and the lock manager, according to the node's log since its last start."""
+    """Return the live nodes and the coordinator, according to the node's log since its last start."""
     own = node.settings["node_name"]
-    live, manager = {own}, own
-    pattern = r"(\w+) serves SQL in|lost contact with (\w+),|(\w+) now manages the row locks"
+    live, coordinator = {own}, own
+    pattern = r"(\w+) serves SQL in|lost contact with (\w+),|(\w+) now coordinates"
     for found, lost, chosen in re.findall(pattern, node.log.read_bytes()[node.log_offset :].decode()):
         live = (live | {found}) - {lost, ""}
-        manager = chosen or manager
-    return live, manager
+        coordinator = chosen or coordinator
+    return live, coordinator

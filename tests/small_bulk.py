@@ -6,11 +6,12 @@ import runpy
 from dataclasses import replace
 
 from deploy.server.node import member
+from frontend.locks import cluster_table, table
 from frontend.session.state import retry
-from frontend.transaction import cross_region_locks, lock_requests, locks, remote_locks
+from frontend.transaction import lock_requests
 
 if __name__ == "__main__":
-    for module in (retry, cross_region_locks, lock_requests, locks, remote_locks):
+    for module in (retry, cluster_table, lock_requests, table):
         vars(module)["LOCKS_MAX"] = 500
     usual = member.replica_settings
     vars(member)["replica_settings"] = lambda *arguments: replace(usual(*arguments), bulk_keys_max=1000)

@@ -666,10 +666,10 @@ class SystemInformation(Protocol):
         Return False if `waits` is false and the lock is not available.
         """
 
-    def release_advisory_lock(self, key: AdvisoryKey, is_shared: bool) -> Generator[float, None, bool]:
+    def release_advisory_lock(self, key: AdvisoryKey, is_shared: bool) -> bool:
         """Release one acquisition of a session-level advisory lock. Return False if the session does not hold it."""
 
-    def release_advisory_locks(self) -> Generator[float, None, None]:
+    def release_advisory_locks(self) -> None:
         """Release all session-level advisory locks of this session."""
 
     def sequence_last_value(self, sequence: SequenceRecord) -> int | None:

@@ -17,11 +17,11 @@ from typing import TYPE_CHECKING, Any, NoReturn
 from greenlet import getcurrent
 
 from frontend.errors import Interrupted, SqlError
+from frontend.locks.table import WritesTooMuch
 from frontend.offload import ipc
 from frontend.offload.background_jobs import BackgroundJob, run_background_job
 from frontend.offload.tasks import TICK, TaskRunner
 from frontend.offload.watchdog import GROWTH_BYTES_MIN, task_to_preempt
-from frontend.transaction.locks import WritesTooMuch
 from storage import waiting
 
 if TYPE_CHECKING:

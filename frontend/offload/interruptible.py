@@ -56,7 +56,7 @@ PREEMPTIBLE = frozenset(
         "frontend.session.commands.event_triggers", "frontend.session.commands.explain",
         "frontend.session.commands.large_statements", "frontend.session.commands.results",
         "frontend.session.commands.transactions", "frontend.session.protocol.extended_query",
-        "frontend.session.protocol.fast_path", "frontend.session.protocol.handlers", "frontend.session.protocol.replay",
+        "frontend.session.protocol.fast_path", "frontend.session.protocol.handlers",
         "frontend.session.protocol.simple_query", "frontend.session.state.as_of", "frontend.session.state.client",
         "frontend.session.state.clock", "frontend.session.state.copy_input", "frontend.session.state.portals",
         "frontend.session.state.prepared", "frontend.session.state.replies", "frontend.session.state.retry",

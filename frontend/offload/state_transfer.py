@@ -24,7 +24,7 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from frontend.transaction.locks import LockKey
+from frontend.locks.table import LockKey
 from frontend.transaction.transaction import Transaction
 from frontend.transaction.write_buffer import Write
 from storage.local.write_spill import ROLLED_BACK, SpilledWrites, in_memory

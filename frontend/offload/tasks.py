@@ -39,7 +39,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeGuard, TypeVar
 from greenlet import getcurrent
 
 from frontend.errors import Interrupted, SqlError
-from frontend.transaction.locks import MustRetry
+from frontend.locks.table import MustRetry
 from frontend.transaction.meter import UNMETERED, Meter
 from journal.errors import NodeFatal, StatementFailed
 from storage.waiting import Pending, Stack, switch_back, take_stack

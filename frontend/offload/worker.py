@@ -30,11 +30,11 @@ from typing import TYPE_CHECKING, Any, NoReturn, cast
 
 from frontend.errors import SqlError
 from frontend.evaluation import large_values
+from frontend.locks.table import LockConflict, WritesTooMuch
 from frontend.offload import ipc
 from frontend.offload.channel import Channel
 from frontend.offload.tasks import TICK, WRITABLE, client_error, is_sleep
 from frontend.sql.ddl.sequence_allocator import RunUsage
-from frontend.transaction.locks import LockConflict, WritesTooMuch
 from journal import system
 from journal.errors import BorealError, StatementFailed
 from storage.encoding.versions import DamagedView

@@ -36,6 +36,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, cast
 
 from frontend.errors import Interrupted, SqlError
 from frontend.evaluation.context import steps_as
+from frontend.locks.table import LockConflict, LockKey, MustRetry
 from frontend.offload import ipc
 from frontend.offload.channel import Channel
 from frontend.offload.child_process import REAP_SECONDS, ChildProcess
@@ -43,7 +44,6 @@ from frontend.offload.interruptible import Offloaded, is_building_shared_cache, 
 from frontend.offload.state_transfer import ForkBaseline
 from frontend.offload.tasks import TICK, WRITABLE, Signal, TaskRunner, client_error, schedule_slice
 from frontend.offload.worker import USED, WorkerSide
-from frontend.transaction.locks import LockConflict, LockKey, MustRetry
 from frontend.transaction.read_set import ALL_TABLES
 from journal import system
 from journal.errors import BorealError

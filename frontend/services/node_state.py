@@ -16,16 +16,14 @@ from typing import TYPE_CHECKING
 
 from frontend.columnar.store import ColumnStore
 from frontend.evaluation.system_information import PasswordUse
+from frontend.locks.table import LockTable
 from frontend.offload.watchdog import Watchdog
 from frontend.offload.worker_pool import WorkerPool
 from frontend.services.backend import Backend
+from frontend.services.cluster_locks import ClusterLocks
 from frontend.services.committer import Committer
 from frontend.services.database_usage import DatabaseUsage
 from frontend.services.jobs.index_builds import IndexBuilds
-from frontend.services.locks.advisory_locks import AdvisoryLocks
-from frontend.services.locks.cluster_locks import ClusterAdvisoryLocks
-from frontend.services.locks.cluster_manager import ClusterManager
-from frontend.services.locks.region_locks import RegionLocks
 from frontend.services.notifications import Notifications
 from frontend.services.plans.plan_cache import PLAN_BYTES_MAX
 from frontend.services.plans.plan_service import PlanService
@@ -41,7 +39,6 @@ from frontend.sql.planner.statistics import Statistics
 from frontend.stream.destinations import ANYWHERE, Destinations
 from frontend.stream.retention import SlotRetention
 from frontend.stream.slots import Slots
-from frontend.transaction.locks import LockTable
 from frontend.transaction.region_waits import CAUSES
 from frontend.vectors.store import VectorStore
 from frontend.wire.auth.hba import AccessRule, FaultyLine, NameMapping
@@ -126,9 +123,9 @@ class Services:
         self.workers = workers
         self.watchdog = watchdog
         self.temporary = TemporaryStore(view.store, options.temporary_bytes_max)
-        self.row_locks = LockTable()
-        self.region_locks = RegionLocks(self.region, self.row_locks, view, monotonic, backend.hurry)
-        self.cluster_manager = ClusterManager(self.region, self.region_locks, monotonic)
+        self.cluster_locks = None if is_alone else ClusterLocks(backend)
+        self.row_locks = LockTable() if self.cluster_locks is None else self.cluster_locks.table
+        self.takeovers = None if self.cluster_locks is None else self.cluster_locks.takeovers
         self.region_wait_seconds = [0.0] * len(CAUSES)
         self.sessions = SessionRegistry(self.region)
         self.committer = Committer(backend)
@@ -158,12 +155,7 @@ class Services:
             backend.is_multi_region,
             is_alone=is_alone,
         )
-        self.locks = (
-            AdvisoryLocks(node_id, next_id)
-            if is_alone
-            else ClusterAdvisoryLocks(node_id, next_id, view, journal, monotonic, self.region)
-        )
-        self.index_builds = IndexBuilds(backend, self.committer, self.region_locks, self.identifiers, self.usage)
+        self.index_builds = IndexBuilds(backend, self.committer, self.row_locks, self.identifiers, self.usage)
         self.presence = DatabaseUsage(node_id, next_id, view, journal, is_alone=is_alone)
         self.transactions = TransactionRegistry(backend, is_alone=is_alone)
         self.status_requests = StatusRequests(node_id, next_id, view, journal)

@@ -10,16 +10,14 @@ callers skip all of this with `if region.links`. A session waits for answers wit
 **Links.** Once a second, a node connects to each node of its roster to which it has no link, and sends its state on all
 links. Either end of a channel can use it, so it is enough that one of two nodes knows the other. If both connect at the
 same time, each uses the channel that it gets first. A link ends with its channel, which limits the wait for a dead node
-to `SILENT_SECONDS`. Every write waits for the coordinator, so the link to that is probed, and ends sooner.
+to `SILENT_SECONDS`.
 
-**The coordinator** of a region is the live node that has been in service for the longest time. A node that restarts,
-was cut off or was not ready therefore does not take the role back. There is no election: during a partition two nodes
-may both have the role, so nothing that must be correct can depend on it. A single node's main process always has the
-role, also while it stalls: its secondary processes can commit nothing without it, and a change would only lose their
-row locks.
+**The coordinator** of a region runs its background jobs. It is the live node that has been in service for the longest
+time, so a node that restarts, was cut off or was not ready does not take the role back. There is no election: during a
+partition two nodes may both have the role, so nothing that must be correct can depend on it. A single node's main
+process always has the role, also while it stalls, because its secondary processes can commit nothing without it.
 
-**Other regions.** Their SQL nodes have `distant_links`, which serve only the locks between regions. The cluster's lock
-manager is chosen among all nodes like a coordinator, except that it can appoint a successor.
+**Other regions.** Their SQL nodes have `distant_links`, which serve the locks (`frontend.locks.peers`).
 """
 
 from __future__ import annotations
@@ -45,14 +43,9 @@ JOIN_SECONDS_MAX = 2.0
 MISSED_SECONDS = 60.0
 """How long a lost node stays in `Region.lost_at`. After that it is assumed to have been stopped on purpose."""
 
-PROBE_SECONDS = 0.2
-PROBES_MAX = 5
-"""The link to the coordinator ends when this many probes in a row, one every `PROBE_SECONDS`, are not answered."""
-DISTANT_PROBES_MAX = 10
-"""The same for the link to the cluster's lock manager, and for that node's links to other regions."""
-
 _NEVER_US = 1 << 62
 _RETRY_SECONDS = 0.05
+_HAS_TOKENS = -1
 
 logger = logging.getLogger(__name__)
 
@@ -64,7 +57,7 @@ class _State(msgspec.Struct, array_like=True):
         started_us: Distinguishes the processes that have had this name.
         since_us: Since when it has been in service, in microseconds since the Unix epoch.
         linked: The addresses of the nodes to which it has links, by name. Only in a reply.
-        appointment: The number of its last appointment as the cluster's lock manager, or 0. The highest has the role.
+        appointment: `_HAS_TOKENS`. Version 0.2.0 sends 0 or more, and makes the highest its lock manager.
     """
 
     name: str
@@ -76,7 +69,6 @@ class _State(msgspec.Struct, array_like=True):
 
 _STATE = Kind[_State, _State]("node state")
 _LEAVE = Kind[_State, None]("leave region")
-_APPOINT = Kind[int, None]("appoint lock manager")
 
 
 class Region:
@@ -99,10 +91,7 @@ class Region:
         distant_links: The channels to the live nodes of other regions, by name.
         sought: The nodes of other regions to which `join` is still connecting.
         has_distant_nodes: Whether another region has had a SQL node since this node started.
-        cluster_manager: The link to the cluster's lock manager, or None if this node has that role.
-        manager_name: The name of that node, if this one `has_distant_nodes`.
-        manages_all_locks: Whether this node is the coordinator of the only region.
-        on_change: Called when links or roles may have changed, if the node `has_distant_nodes`.
+        on_change: Called when the links or `sought` may have changed.
         lost_at: The monotonic time, in seconds, at which each recently lost node was lost, by name.
         siblings, main: If this is one of a node's several `processes`, the names of the others, and that of
             the main process unless it is this one. Otherwise both are empty.
@@ -127,8 +116,7 @@ class Region:
         self.coordinator: Channel | None = None
         self.distant_links: dict[str, Channel] = {}
         self.sought: set[str] = set()
-        self.has_distant_nodes, self.manages_all_locks = False, True
-        self.cluster_manager: Channel | None = None
+        self.has_distant_nodes = False
         self.on_change: Callable[[], None] = lambda: None
         self.lost_at: dict[str, float] = {}
         self.siblings: Set[str] = frozenset()
@@ -138,17 +126,14 @@ class Region:
         self._roster = roster
         self._distant_roster = distant_roster
         self._monotonic = monotonic
-        self._own = _State(name, wall_us(), since_us or wall_us())
+        self._own = _State(name, wall_us(), since_us or wall_us(), appointment=_HAS_TOKENS)
         self._states: dict[str, _State] = {}  # of the nodes in `links` and `distant_links`
         self._connecting: dict[str, asyncio.Task[_State | None]] = {}
         self._coordinator_name = name
-        self.manager_name = ""
         self._quorum_at = monotonic()
         self._has_left = False
-        self._probe_timer: asyncio.TimerHandle | None = None
         self.serve(_STATE, self._on_state)
         self.serve(_LEAVE, self._on_leave)
-        self.serve(_APPOINT, self._on_appointment)
 
     @property
     def is_alone(self) -> bool:
@@ -159,9 +144,17 @@ class Region:
     def _all_links(self) -> dict[str, Channel]:
         return self.links | self.distant_links
 
+    def lock_links(self) -> dict[str, Channel]:
+        """Return the links to the nodes of all regions that exchange lock tokens, by name."""
+        return {name: link for name, link in self._all_links.items() if self._states[name].appointment == _HAS_TOKENS}
+
     def known_names(self) -> set[str]:
         """Return the names of all other nodes that may be serving SQL, in any region, whether or not they are live."""
-        return {*self._roster(), *self._distant_roster(), *self._all_links, *self.lost_at, *self.siblings} - {self.name}
+        return (self.expected_names() | {*self.lost_at, *self.siblings}) - {self.name, ""}
+
+    def expected_names(self) -> set[str]:
+        """Return the names in the rosters and those of the live nodes. A gateway whose lease has ended is not one."""
+        return {*self._roster(), *self._distant_roster(), *self._all_links, self.main}
 
     # ── requests ───────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -214,22 +207,13 @@ class Region:
         for name, link in links.items():
             awaited[link] = link.request(kind, body, partial(replied, name, link))
 
-    def appoint_manager(self, name: str) -> None:
-        """Pass the role of the cluster's lock manager on, if this node has it and the other is in another region."""
-        if self.cluster_manager is None and name in self.distant_links:
-            self.distant_links[name].send(_APPOINT, self._own.appointment + 1)
-
-    def _on_appointment(self, channel: Channel, number: int, reply: Reply) -> None:
-        self._own.appointment = number
-        self._announce()
-
     # ── called by the owner ────────────────────────────────────────────────────────────────────────────────────────
 
     async def join(self, others: Mapping[str, Peer] | None = None, distant: Mapping[str, Peer] | None = None) -> None:
         """Connect to the nodes of the rosters, `others` and the `distant` ones, so that the coordinator is known.
 
         The first node that answers says which are alive. The others are not waited for, and none for longer than
-        `JOIN_SECONDS_MAX`. Only the locks between regions wait for the nodes of other regions.
+        `JOIN_SECONDS_MAX`. Only locks wait for the nodes of other regions.
         """
         self.sought = self._connect_distant(distant or {})
         self._choose_coordinator()
@@ -370,29 +354,6 @@ class Region:
         states = self._own, *map(self._states.__getitem__, self.links)
         name = min([(state.name != self.fixed_coordinator, state.since_us, state.name) for state in states])[2]
         if name != self._coordinator_name and not self._has_left:
-            logger.info("%s now manages the row locks of this region", name)
+            logger.info("%s now coordinates this region", name)
         self._coordinator_name, self.coordinator = name, self.links.get(name)
-        self.manages_all_locks = self.coordinator is None and not self.has_distant_nodes
-        if self.has_distant_nodes:
-            self._choose_manager()
-        if self._probe_timer is None:
-            self._probe()
-
-    def _choose_manager(self) -> None:
-        states = self._own, *self._states.values()
-        name = min([(each.since_us == _NEVER_US, -each.appointment, each.since_us, each.name) for each in states])[3]
-        if name != self.manager_name and not self._has_left:
-            logger.info("%s now manages the locks between regions", name)
-        self.manager_name, self.cluster_manager = name, self.links.get(name) or self.distant_links.get(name)
         self.on_change()
-
-    def _probe(self) -> None:
-        self._probe_timer = None
-        watched = self.distant_links.values() if self.cluster_manager is None else [self.cluster_manager]
-        limits = dict.fromkeys(watched, DISTANT_PROBES_MAX)
-        if self.coordinator is not None and not self.coordinator.may_be_silent:
-            limits[self.coordinator] = PROBES_MAX
-        for link, unanswered_max in limits.items():
-            link.probe(unanswered_max)
-        if limits:
-            self._probe_timer = asyncio.get_running_loop().call_later(PROBE_SECONDS, self._probe)

@@ -317,7 +317,6 @@ def _budget(value: str, definition: Definition) -> str:
 
 
 ANALYTICS = "boreal.analytics"
-CROSS_REGION_LOCKS = "boreal.cross_region_locks"
 COMMIT_FAILURE_SHARE = "boreal.commit_failure_share"
 
 
@@ -469,9 +468,6 @@ EFFECTIVE: tuple[Definition, ...] = (
     Definition(COMMIT_FAILURE_SHARE, "0", _share, (
         "For testing retry code: the share, from 0 to 1, of writing transactions that fail at COMMIT with 40001."
     )),
-    Definition(CROSS_REGION_LOCKS, "auto", _choice, (
-        "Whether READ COMMITTED writes lock their rows in all regions: in tables that have shown a need, or always."
-    ), values=("auto", "always")),
     Definition("boreal.metadata", "", _metadata, (
         "A JSON object stored in the events of this session's transactions, e.g. the reason for a change."
     )),
@@ -832,13 +828,12 @@ class Settings:
         on_change: Called with (lower-case name, whether it is reported) for every change by SET, RESET or ROLLBACK.
         version: Counts changes, except those of an application's own parameters, such as `app.tenant`. Values derived
             from the other settings (row encoders, search path) can be cached until it increases.
-        custom_version: Counts the changes of an application's own parameters.
         undo: (lower-case name, previous value, whether LOCAL) for each SET in the current transaction.
         live: Maps a lower-case name to a function that computes the displayed value, for parameters that are not stored
             or are stored in another form.
     """
 
-    __slots__ = ("_base", "_mark", "undo", "_values", "formats", "live", "on_change", "version", "custom_version")
+    __slots__ = ("_base", "_mark", "undo", "_values", "formats", "live", "on_change", "version")
 
     def __init__(self, on_change: Callable[[str, bool], None] | None = None) -> None:
         self._base: dict[str, str] = {}  # role and startup settings, which RESET restores
@@ -846,7 +841,7 @@ class Settings:
         self.undo: list[tuple[str, str | None, bool]] = []
         self._mark = 0  # length of `undo` at the latest savepoint
         self.on_change = on_change
-        self.version = self.custom_version = 0
+        self.version = 0
         self.live: dict[str, Callable[[], str]] = {}
         self.formats = TextFormats(self)
 
@@ -1014,7 +1009,6 @@ class Settings:
             return
         definition = definitions().get(lowered)
         if definition is None and "." in lowered and not lowered.startswith("plpgsql."):
-            self.custom_version += 1
             return  # Applications set their own parameters for each request, and nothing is derived from those.
         self.version += 1
         if lowered in TextFormats.NAMES:

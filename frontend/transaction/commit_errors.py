@@ -26,7 +26,7 @@ OC000 = "change conflicts with another transaction, please retry: (OC000)"
 OC001 = "schema has been updated by another transaction, please retry: (OC001)"
 
 OID_MAX = 0xFFFFFFFF
-"""The largest OID. A larger dependency is an advisory lock ticket (`frontend.services.locks.cluster_locks`)."""
+"""The largest OID. A larger dependency is an advisory lock (`frontend.locks.takeovers`)."""
 
 _NOT_WRITTEN = (b"", 0)
 
@@ -73,7 +73,7 @@ def verdict_error(
         return SqlError(
             "40001",
             "an advisory lock held by this session was granted to another session",
-            detail="The lock was revoked because this node was unresponsive for too long.",
+            detail="The lock was taken over by a node that could not reach this one.",
         )
     if outcome == Outcome.SCHEMA_CONFLICT and verdict.relation < 0:  # `frontend.transaction.schema_checks`
         detail = f"Transaction {verdict.winner} changed a name or a definition that this transaction has used."
@@ -96,6 +96,26 @@ def verdict_error(
             detail=f"Transaction {txid} was aborted by another node, because its own node did not answer.",
         )
     return refusal(verdict)
+
+
+class LateDuplicate(SqlError):
+    """A unique violation that is found after its statement, because another node has committed the same key first."""
+
+
+def late_duplicate(lost: ConflictKey, key: bytes, context: Context) -> LateDuplicate | None:
+    """Return the error for a conflict on a key that the transaction has inserted, or None unless it is a table's."""
+    table, columns, values, catalog = lost
+    if table is None or len(key) <= keys.PREFIX_LENGTH:
+        return None
+    current, index_id = catalog or context.catalog, int.from_bytes(key[4:6])
+    indexes = [each for each in map(current.objects.get, table.indexes) if isinstance(each, Index)]
+    name = next((each.name for each in indexes if each.index_id == index_id), f"{table.name}_pkey")
+
+    detail = None
+    if values is not None and may_reveal_values(context.principal, table, columns):
+        detail = f"Key {_key_text(table, columns, values, output_context(context, current))} already exists."
+    message, schema = f'duplicate key value violates unique constraint "{name}"', _schema_name(table, current)
+    return LateDuplicate("23505", message, detail=detail, schema=schema, table=table.name, constraint=name)
 
 
 NO_ROOM_FOR_RANGE = "too little space is left on the storage nodes of a range"
@@ -190,13 +210,17 @@ def _describe(lost: ConflictKey, key: bytes, context: Context) -> str:
         return f'table "{table.name}"'
     if values is None or catalog is None or not may_reveal_values(context.principal, table, columns):
         return f'a row of table "{table.name}"'
-    names = ", ".join(table.columns[number - 1].name for number in columns)
     context = output_context(context, catalog)  # The transaction may have dropped the key's type.
+    return f'table "{table.name}", key {_key_text(table, columns, values, context)}'
+
+
+def _key_text(table: Table, columns: tuple[int, ...], values: tuple[Any, ...], context: Context) -> str:
+    names = ", ".join(table.columns[number - 1].name for number in columns)
     texts = [
         "null" if value is None else type_by_oid(table.columns[number - 1].type).output(value, context)
         for number, value in zip(columns, values, strict=True)
     ]
-    return f'table "{table.name}", key ({names})=({truncated(", ".join(texts))})'
+    return f"({names})=({truncated(', '.join(texts))})"
 
 
 def _key_columns(table: Table, index: Index | None) -> tuple[int, ...]:

@@ -1,4 +1,4 @@
-"""What a transaction asks of its lock table (`frontend.transaction.locks`) apart from locking single rows.
+"""What a transaction asks of its lock table (`frontend.locks.table`) apart from locking single rows.
 
 These functions keep the transaction's conflict checks consistent with the locks that it holds.
 """
@@ -9,9 +9,9 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError
-from frontend.transaction import locks as locking
-from frontend.transaction.lock_modes import ACCESS_EXCLUSIVE
-from frontend.transaction.locks import LOCKS_MAX, STRENGTH_OF_KIND, STRENGTH_OF_LOCK, LockConflict, LockKey
+from frontend.locks import table as locking
+from frontend.locks.modes import ACCESS_EXCLUSIVE
+from frontend.locks.table import LOCKS_MAX, STRENGTH_OF_KIND, STRENGTH_OF_LOCK, LockConflict, LockKey
 from frontend.transaction.schema_checks import SchemaChecks
 from frontend.transaction.write_buffer import Write
 from journal.event import FIRST_TABLE, RELATION_BYTES, LockStrength
@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from frontend.transaction.transaction import Transaction
 
 _KEYS_PER_STEP = 500
+_NO_WRITE = b"", -1
 
 
 def is_outdated(transaction: Transaction, key: bytes, strength: int) -> bool:
@@ -91,7 +92,7 @@ def blocking_lock_for(transaction: Transaction, key: bytes, sqlstate: str = "235
 
 
 def confirm_locks(transaction: Transaction) -> None:
-    """Wait until the lock manager, if it is another node, has granted all requested locks. Call this in a task.
+    """Wait until the other nodes, if there are any, have agreed to all requested locks. Call this in a task.
 
     Raises:
         LockConflict: Another transaction holds a conflicting lock.
@@ -164,11 +165,10 @@ def lock_for_commit(transaction: Transaction) -> None:
     """Acquire row locks for an optimistic transaction that is about to be proposed.
 
     The transaction never waits: it fails if a lock is taken. Once it has the locks, READ COMMITTED transactions
-    wait for its verdict.
+    wait for its verdict. Other nodes of the region may still have to `confirm` them. Other regions are not asked.
 
     Raises:
         LockConflict: Another transaction holds a conflicting lock. The client receives 40001.
-        MustRetry: A lease must be recalled first, and the caller cannot wait for that.
     """
     lock_manager = transaction.lock_manager
     if lock_manager is None or transaction.is_read_committed:
@@ -176,8 +176,6 @@ def lock_for_commit(transaction: Transaction) -> None:
     strengths, buffer = STRENGTH_OF_KIND, transaction.buffer
     writes: Iterable[tuple[LockKey, Write]] = buffer.writes.items()
     if len(buffer.writes) > LOCKS_MAX:  # Scanning the lock table is cheaper than scanning the writes.
-        while lock_manager.leased_rows:
-            lock_manager.probe(lock_manager.leased_rows[0], transaction, locking.UPDATE)
         others = {*lock_manager.held, *lock_manager.shares}
         writes = [(key, buffer.writes[key]) for key in others if isinstance(key, bytes) and key in buffer.writes]
     wanted = [(key, strengths[kind]) for key, (_, kind) in writes if strengths[kind]]
@@ -190,11 +188,14 @@ def lock_for_commit(transaction: Transaction) -> None:
         if any(lock_manager.has(key, ended) for key, _ in wanted):
             lock_manager.release(ended)
     for key, strength in wanted:
-        if not keeps:
-            lock_manager.probe(key, transaction, strength)
-        if (
-            lock_manager.blockers(key, transaction, strength)
-            if not keeps
-            else not lock_manager.take(key, transaction, strength)
-        ):
-            raise LockConflict(key, strength)
+        request = strength
+        if lock_manager.is_partial:
+            is_new = isinstance(key, bytes) and buffer.writes.get(key, _NO_WRITE)[1] in locking.NEW_KINDS
+            request |= locking.NEAR | (locking.NEW if is_new else 0)
+        if keeps:
+            is_free = lock_manager.take(key, transaction, request)
+        else:
+            lock_manager.probe(key, transaction, request)
+            is_free = not lock_manager.blockers(key, transaction, strength)
+        if not is_free:
+            raise LockConflict(key, request)

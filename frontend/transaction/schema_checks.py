@@ -22,7 +22,7 @@ from functools import lru_cache
 from typing import NamedTuple, Protocol
 from zlib import crc32
 
-from frontend.transaction.lock_modes import ACCESS_EXCLUSIVE, BLOCKS_ALL_DDL, BLOCKS_WRITERS
+from frontend.locks.modes import ACCESS_EXCLUSIVE, BLOCKS_ALL_DDL, BLOCKS_WRITERS
 from frontend.transaction.read_set import ReadSet
 from storage.encoding import keys
 
@@ -57,7 +57,7 @@ class TableLock(NamedTuple):
     """A lock of DDL or LOCK TABLE.
 
     Attributes:
-        mode: See `frontend.transaction.lock_modes`.
+        mode: See `frontend.locks.modes`.
         storage: The storage ID of the committed rows that the lock keeps others from writing, or 0.
     """
 

@@ -17,21 +17,23 @@ from contextlib import contextmanager
 from functools import partial
 
 from frontend.errors import SqlError
-from frontend.transaction import locks as locking
-from frontend.transaction.dpu import ACCESS_BYTES_MIN
-from frontend.transaction.guarded_store import GuardedStore
-from frontend.transaction.limits import disk_errors
-from frontend.transaction.locks import (
+from frontend.locks import table as locking
+from frontend.locks.table import (
     STRENGTH_OF_KIND,
     STRENGTH_OF_LOCK,
     LockConflict,
     LockKey,
     LockTable,
+    RemoteRequests,
     Waiter,
     concurrent_update,
 )
+from frontend.transaction.dpu import ACCESS_BYTES_MIN
+from frontend.transaction.guarded_store import GuardedStore
+from frontend.transaction.limits import disk_errors
 from frontend.transaction.meter import UNMETERED, Meter
 from frontend.transaction.read_set import ReadSet
+from frontend.transaction.region_waits import LOCK
 from frontend.transaction.schema_checks import SchemaChecks
 from frontend.transaction.visibility import Reader, StatementView
 from frontend.transaction.write_buffer import Write, WriteBuffer
@@ -64,11 +66,10 @@ class Transaction(Reader):
         is_read_committed: Whether each statement sees the newest committed data (READ COMMITTED).
         takes_locks: Whether the transaction takes locks and waits for those of others. True if it is READ
             COMMITTED and has a `lock_manager`.
-        has_remote_locks: Whether it takes locks, and each statement must confirm them with another node.
         dependencies: Maps the OID of every relation used to its version, and negative IDs (`schema_checks`) to 0.
         catalog_changes: The OIDs of the objects that this transaction's DDL changes.
         lock_manager: The transaction's lock table, or None if there are no concurrent transactions.
-        locked_keys, waiter: See `frontend.transaction.locks.LockOwner`.
+        locked_keys, waiter, remote_requests: See `frontend.locks.table.LockOwner`.
         schema_checks: Table locks and the tables read. None under READ COMMITTED until DDL or LOCK TABLE.
         relied_on: The keys that the running statement has passed to `rely_on`, with their strengths, or None.
         results_sent: Whether the client has received rows of the running statement, which prevents a retry.
@@ -79,8 +80,8 @@ class Transaction(Reader):
 
     __slots__ = (
         "_counts_before", "_get_stored", "assigned_id", "buffer", "catalog_changes", "database", "dependencies",
-        "has_remote_locks", "is_read_committed", "lock_manager", "locked_keys", "next_row_id", "proposed", "read_only",
-        "reads", "relied_on", "results_sent", "row_ids", "schema_checks", "stays_in_node", "tables_in_use",
+        "is_read_committed", "lock_manager", "locked_keys", "next_row_id", "proposed", "read_only", "reads",
+        "relied_on", "remote_requests", "results_sent", "row_ids", "schema_checks", "stays_in_node", "tables_in_use",
         "takes_locks", "waiter",
     )  # fmt: skip
 
@@ -119,10 +120,8 @@ class Transaction(Reader):
         self.read_only = read_only
         self.is_read_committed = is_read_committed
         self.lock_manager = lock_manager
-        if is_read_committed and lock_manager is not None:
-            self.takes_locks, self.has_remote_locks = True, lock_manager.is_remote
-        else:
-            self.takes_locks = self.has_remote_locks = False
+        self.takes_locks = is_read_committed and lock_manager is not None
+        self.remote_requests: RemoteRequests | None = None
         self.locked_keys: list[LockKey] = []
         self.waiter: Waiter | None = None
         self.relied_on: dict[bytes, int] | None = None
@@ -155,6 +154,21 @@ class Transaction(Reader):
     def locks(self) -> Mapping[bytes, int]:
         """Return the LockStrength of each explicitly locked row."""
         return self.buffer.locks
+
+    @property
+    def survives_errors(self) -> bool:
+        """Check whether the transaction has a savepoint, such as that of an exception handler."""
+        return self.buffer.has_marks
+
+    @property
+    def has_remote_locks(self) -> bool:
+        """Check whether the transaction takes locks, and other nodes may have conflicting ones."""
+        return self.takes_locks and self.lock_manager is not None and self.lock_manager.is_partial
+
+    def timed_for_regions(self, wake: Callable[[], object]) -> Callable[[], object]:
+        """Begin a wait for another region's locks, and return a function that ends it and calls `wake`."""
+        waits = self.meter.region_waits
+        return wake if waits is None else waits.timed(LOCK, wake)
 
     # ── reading ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -195,29 +209,44 @@ class Transaction(Reader):
             return self.get(key)
         return self.meter.count_lookup(key, self.store.get_joined(key, self.snapshot))
 
-    def find(self, key: bytes) -> bytes | None:
+    def find(self, key: bytes, is_arbiter: bool = False) -> bytes | None:
         """Return the visible value of `key`, or None, for a uniqueness check before writing the same key.
+
+        Args:
+            is_arbiter: ON CONFLICT handles a duplicate of this key.
 
         Raises:
             LockConflict: Another open transaction has written the key, or the row that the index entry points to.
         """
         if not self.takes_locks:
             return self.get(key)
-        assert self.lock_manager is not None
-        if self.lock_manager.is_partial:
-            self.lock_manager.probe(key, self, locking.LOOK, if_written=True)
-        holder = self.lock_manager.held.get(key)
-        if holder is not None and holder is not self and key in holder.writes:
-            raise LockConflict(key, locking.LOOK)
+        lock_manager = self.lock_manager
+        assert lock_manager is not None
+        if key in lock_manager.held:
+            self._wait_for_writer(lock_manager, key)
         found = self.get(key)
-        if found is not None and key[4:6] != _ROWS:
+
+        # If the key does not exist, its insert meets the writers at other nodes.
+        if found is None:
+            if is_arbiter and lock_manager.is_partial:
+                self.remote_requests = self.remote_requests or RemoteRequests()
+                self.remote_requests.arbiters.add(key)
+            return None
+        if lock_manager.is_partial:
+            lock_manager.probe(key, self, locking.LOOK, if_written=True)
+        if key[4:6] != _ROWS:
             row_key = key[:4] + _ROWS + found
-            if self.lock_manager.is_partial:
-                self.lock_manager.probe(row_key, self, locking.LOOK, if_written=True)
-            holder = self.lock_manager.held.get(row_key)
-            if holder is not None and holder is not self and row_key in holder.writes:
-                raise LockConflict(row_key, locking.LOOK)
+            if row_key in lock_manager.held:
+                self._wait_for_writer(lock_manager, row_key)
+            if lock_manager.is_partial:
+                lock_manager.probe(row_key, self, locking.LOOK, if_written=True)
         return found
+
+    def _wait_for_writer(self, lock_manager: LockTable, key: bytes) -> None:
+        holder = lock_manager.held[key]
+        if holder is not self and key in holder.writes:
+            lock_manager.confirm(self)  # Waiting without the statement's earlier locks could deadlock.
+            raise LockConflict(key, locking.LOOK)
 
     def is_taken(self, key: bytes, row_key: bytes, strength: int) -> bool:
         """Check whether a unique key exists that an UPDATE wants for the row with `row_key`.
@@ -226,8 +255,8 @@ class Transaction(Reader):
             LockConflict: As `find` does. The row is locked with `strength` during the wait.
         """
         lock_manager = self.lock_manager
-        if lock_manager is not None and self.has_remote_locks and row_key < TEMPORARY_KEYS:
-            lock_manager.require(row_key, self, strength)  # A remote manager stops at the first conflicting request.
+        if lock_manager is not None and lock_manager.is_partial and self.takes_locks and row_key < TEMPORARY_KEYS:
+            lock_manager.require(row_key, self, strength)  # `confirm` stops at the first conflicting request.
         try:
             if self.find(key) is None:
                 return False
@@ -286,7 +315,7 @@ class Transaction(Reader):
             lock_manager = self.lock_manager
             assert lock_manager is not None
             if key in lock_manager.shares or lock_manager.is_partial:
-                lock_manager.require(key, self, strength)
+                lock_manager.require_for_write(key, self, kind)
             elif (holder := lock_manager.held.get(key)) is not self:
                 if holder is not None:
                     raise LockConflict(key, strength)
@@ -310,7 +339,7 @@ class Transaction(Reader):
             raise SqlError("25006", "cannot execute a data-modifying statement in a read-only transaction")
         if self.takes_locks and not is_private:
             assert self.lock_manager is not None
-            locking.lock_new_keys(self.lock_manager, self, entries)
+            self.lock_manager.require_new_keys(locking.keys_needing_locks(entries), self)
         sizes = [len(key) + len(write[0]) for key, write in entries.items()]
         self.meter.count_writes(sizes)
         self.buffer.put_new(entries, sum(sizes))
@@ -344,23 +373,21 @@ class Transaction(Reader):
         """Lock a row for a locking clause such as SELECT … FOR UPDATE. Return False if SKIP LOCKED skips the row.
 
         Args:
-            strength: A lock strength from `frontend.transaction.locks`.
+            strength: A lock strength from `frontend.locks.table`.
             wait: "block", "nowait", or "skip locked". The last two also apply to optimistic transactions, which
                 otherwise ignore row locks until COMMIT.
             relation: The table name, for the error message.
-            is_clause: False if the lock only precedes a write, so that it need not reach other regions.
+            is_clause: False if the lock only precedes a write.
 
         Raises:
             LockConflict: Another transaction holds a conflicting lock, and `wait` is "block".
             SqlError: 55P03 in the same situation with NOWAIT.
         """
         lock_manager, request = self.lock_manager, strength
-        if is_clause:
-            if strength == locking.UPDATE and isinstance(self.store, GuardedStore):
-                self.store.wait_for_references(key, self.snapshot)
-            if lock_manager is not None and lock_manager.spans_regions:
-                request |= locking.CLAUSE | (locking.SKIPS if wait == "skip locked" else 0)
-        may_wait = wait != "block" and lock_manager is not None and lock_manager.is_partial
+        if is_clause and strength == locking.UPDATE and isinstance(self.store, GuardedStore):
+            self.store.wait_for_references(key, self.snapshot)
+        if may_wait := wait != "block" and lock_manager is not None and lock_manager.is_partial:
+            request |= (locking.SKIPS if wait == "skip locked" else 0) | (0 if self.takes_locks else locking.NEAR)
         if wait == "block":
             if self.takes_locks:
                 assert lock_manager is not None

@@ -6,7 +6,7 @@ The write buffer maps a storage key to (post-image, WriteKind). Two writes of on
     their conflict checks. If the key exists in neither state, nothing is written, and the check remains as a row lock.
 
 Savepoints use an undo list: every write records what it replaced, and `rollback_to` applies the list in reverse. A READ
-COMMITTED statement that has to be retried (`frontend.transaction.locks`) is undone the same way. The first writing
+COMMITTED statement that has to be retried (`frontend.locks.table`) is undone the same way. The first writing
 statement records no undo entries, because undoing it just empties the buffer.
 
 Hot path: `put` and `begin_statement`. Guarded by tests/budget.
@@ -21,8 +21,8 @@ from weakref import ref
 from sortedcontainers import SortedSet
 
 from frontend.errors import SqlError
+from frontend.locks.table import STRENGTH_OF_KIND, STRENGTH_OF_LOCK
 from frontend.transaction.limits import disk_error, disk_errors, transaction_too_large
-from frontend.transaction.locks import STRENGTH_OF_KIND, STRENGTH_OF_LOCK
 from frontend.transaction.meter import Meter, metered_bytes
 from frontend.transaction.write_only_buffer import WriteOnlyBuffer
 from journal.event import LockStrength, WriteKind
@@ -114,12 +114,13 @@ class WriteBuffer:
         write_only: The buffer for writes that are never read before COMMIT, or None if the transaction may continue
             after the running statement.
         undo: (type, key, replaced value) entries, or None while nothing can be undone separately.
+        has_marks: Whether the transaction has a savepoint.
         views: The statement views that may be open, and must not see later writes.
         notified, notified_bytes: A cache of the notifications in `writes`, and their size. None if it is out of date.
     """
 
     __slots__ = (
-        "_bytes_before", "_has_marks", "_marked", "_ordered", "_removed_keys", "_statement_mark", "_unsorted",
+        "_bytes_before", "has_marks", "_marked", "_ordered", "_removed_keys", "_statement_mark", "_unsorted",
         "_write_only_mark", "bytes", "bytes_max", "locks", "notified", "notified_bytes", "overflow", "undo", "views",
         "write_only", "writes",
     )  # fmt: skip
@@ -137,7 +138,7 @@ class WriteBuffer:
         self.views: list[ref[OpenView]] = []
         self.notified: set[StoredNotification] | None = None
         self.notified_bytes = 0
-        self._has_marks = False
+        self.has_marks = False
         self._marked = 0  # Entries of `undo` before this index must not be modified.
         # The index in `undo` at which the running statement begins, or NOTHING if there were no earlier writes.
         self._statement_mark = NOTHING
@@ -436,7 +437,7 @@ class WriteBuffer:
 
     def mark(self) -> int:
         """Return a savepoint mark for `rollback_to`, and record undo entries for writes and locks from now on."""
-        self._has_marks = True
+        self.has_marks = True
         if self.undo is None:
             self.undo = []
         self._marked = len(self.undo)
@@ -444,7 +445,7 @@ class WriteBuffer:
 
     def keep_no_undo(self) -> None:
         """Note that no savepoint remains. Discard the undo list, unless `undo_statement` may still need it."""
-        self._has_marks = False
+        self.has_marks = False
         if self._statement_mark == NOTHING:
             self.undo = None
 
@@ -453,7 +454,7 @@ class WriteBuffer:
         self._bytes_before = self.bytes
         if self.write_only is not None:
             self._write_only_mark = self.write_only.mark()
-        if self._has_marks:
+        if self.has_marks:
             self._statement_mark = self._marked = len(self.undo or ())
         elif self.writes or self.locks or self.views:
             self.undo = []

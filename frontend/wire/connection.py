@@ -100,20 +100,6 @@ _BYTES_MAX = {
 }
 
 
-class _ObservedOutput(list[bytes]):
-    """An output queue that shows what is appended to an observer. Other connections thus need no test for one."""
-
-    __slots__ = ("_observer",)
-
-    def __init__(self, queued: list[bytes], observer: Callable[[bytes], None]) -> None:
-        super().__init__(queued)
-        self._observer = observer
-
-    def append(self, data: bytes) -> None:
-        super().append(data)
-        self._observer(data)
-
-
 class PostgresConnection(asyncio.Protocol):
     """A client connection from the end of authentication until it closes.
 
@@ -323,10 +309,6 @@ class PostgresConnection(asyncio.Protocol):
         """Pass the SQL of further Query and Parse messages through `rewrite`, unless it is None."""
         self._rewrite = rewrite
         self._choose_usual_mode()
-
-    def observe_output(self, observer: Callable[[bytes], None]) -> None:
-        """Pass all further output to `observer` too."""
-        self._output = _ObservedOutput(self._output, observer)
 
     def _choose_usual_mode(self) -> None:
         before = self._usual_mode

@@ -170,9 +170,6 @@ class Connection(Protocol):
         It may raise SqlError, and may change only a text that has a backslash.
         """
 
-    def observe_output(self, observer: Callable[[bytes], None]) -> None:
-        """Pass all further output to `observer` too. Call this only while the session is being created."""
-
     def begin_copy_in(self) -> None:
         """Expect CopyData messages from the client, for COPY FROM or the receiving half of CopyBoth."""
 

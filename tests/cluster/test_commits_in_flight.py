@@ -16,7 +16,6 @@ import psycopg
 import pytest
 
 from deploy.server.sandbox.faults import Delay
-from frontend.services.locks.cluster_manager import MOVE_REQUESTS
 from tests.local_cluster import LocalCluster
 
 pytestmark = [pytest.mark.timeout(300), pytest.mark.xdist_group("commits_in_flight")]
@@ -116,9 +115,6 @@ def regions(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
         near_dsn, far_dsn = (dsns[cluster.node(name).region] for name in ("n1", "n2"))
         with psycopg.connect(near_dsn, autocommit=True) as near, psycopg.connect(far_dsn, autocommit=True) as far:
             near.execute(SCHEMA)
-            # Attract the lock manager, because the commit would arrive during a round trip for a lock.
-            near.execute(f"CREATE TABLE many AS SELECT generate_series(1, {2 * MOVE_REQUESTS})")
-            near.execute("TABLE many FOR SHARE NOWAIT")
             cluster.set_wan(dict.fromkeys([(0, 1), (0, 2)], Delay(out_us=1000, back_us=60_000)))
             time.sleep(1)
             yield Regions(near, far, itertools.count(2001), request.param != "switched off")

@@ -78,14 +78,12 @@ class Load:
     def committed_count(self) -> int:
         return sum(map(len, self.seconds))
 
-    def run(self, regions: Regions, work: Work, title: str, setting: str = "auto") -> None:
+    def run(self, regions: Regions, work: Work, title: str) -> None:
         started = time.monotonic()
 
         def client(number: int) -> None:
             chance, nodes = random.Random(number), regions[number % 2]
             with psycopg.connect(nodes[number // 2 % len(nodes)]) as connection:
-                connection.execute(f"SET boreal.cross_region_locks = {setting}")
-                connection.commit()
                 while self.committed_count + len(self.failures) < self.count_max:
                     began = time.monotonic()
                     try:
@@ -116,21 +114,17 @@ def counter(connection: Connection, chance: random.Random) -> None:
     connection.execute("UPDATE branches SET balance = balance + 1 WHERE id = 0")
 
 
-@pytest.mark.parametrize("setting", ["auto", "always"])
 @pytest.mark.parametrize(
     ("work", "count", "query"),
     [(tpcb, 1100, _TPCB_COUNT), (counter, 200, "SELECT sum(balance) FROM branches")],
     ids=["tpcb", "counter"],
 )
-def test_contended_writes_wait(
-    regions: Regions, admin: Connection, work: Work, count: int, query: str, setting: str
-) -> None:
+def test_contended_writes_wait(regions: Regions, admin: Connection, work: Work, count: int, query: str) -> None:
     load = Load(count)
-    load.run(regions, work, f"{work.__name__}, {setting}", setting)
+    load.run(regions, work, work.__name__)
     assert value(admin, query) == load.committed_count
-    assert len(load.failures) < (1 if setting == "always" else count / 1000)
-    # With the setting, TPC-B takes four round trips far from the manager and one near it, which leaves about a fifth.
-    assert min(map(len, load.seconds)) >= load.committed_count / (6 if (work, setting) == (tpcb, "always") else 4)
+    assert not load.failures
+    assert min(map(len, load.seconds)) >= load.committed_count / 4
 
 
 def test_no_job_is_handed_out_twice(regions: Regions, admin: Connection) -> None:

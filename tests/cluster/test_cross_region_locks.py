@@ -1,9 +1,9 @@
-"""READ COMMITTED locks act across regions as on one PostgreSQL, and uncontended writes ask no other region.
+"""READ COMMITTED locks act across regions as on one PostgreSQL, and a region's own rows need no message.
 
-Method: two regions with delay between them run as real processes. `near` is in the region of the cluster's lock
-manager, and `far` in the other. Waits are observed with pg_blocking_pids, and round trips are counted by a metric.
-`make release-check` repeats the tests through gateways and with statements in forked workers, compares interleavings
-with PostgreSQL, and makes the manager fail. tests/cluster/test_cross_region_load.py covers sustained load.
+Method: two regions with delay between them run as real processes, `near` in one and `far` in the other. Every test has
+new tables, so each conflict is a first one. Waits are observed with pg_blocking_pids, and round trips are counted by a
+metric. `make release-check` repeats the tests through gateways and with statements in forked workers, compares
+interleavings with PostgreSQL, and makes a region fail. tests/cluster/test_cross_region_load.py covers sustained load.
 """
 
 from __future__ import annotations
@@ -20,20 +20,17 @@ import psycopg
 import pytest
 from psycopg import errors
 
-from frontend.services.locks.cluster_manager import MOVE_REQUESTS
 from tests.cluster.test_region_locks import check_random_transactions
 from tests.cluster.test_three_regions import eventually, value
 from tests.compat.test_interleavings import Stage, cases, random_interleaving, transcript
 from tests.local_cluster import LocalCluster, NodePlace
 from tests.oracle import Oracle
-from tests.region import cluster_manager
 from tests.tiers import seeds
 from tests.wan import SMALL_WAN, make_regions
 
 pytestmark = [pytest.mark.long, pytest.mark.xdist_group("cross_region_locks"), pytest.mark.timeout(300)]
 
 Connection = psycopg.Connection[tuple[Any, ...]]
-ALWAYS = "-c boreal.cross_region_locks=always"
 LAYOUTS: dict[str, dict[str, Any]] = {
     "members": {},
     "gateways": {"gateways": 2, "storage_nodes": 1},
@@ -56,9 +53,12 @@ def running(directory: Path, module: str = "tests.long_timeouts", **options: Any
 
 
 def near_and_far(cluster: LocalCluster) -> tuple[list[NodePlace], list[NodePlace]]:
-    """Return the SQL nodes in the region of the cluster's lock manager, and the others."""
+    """Return the SQL nodes of the first region and the others, once all are linked."""
     nodes = [node for node in cluster.nodes if node.runs_sql]
-    home = cluster.node(cluster_manager({node.name: cluster.log(node.name) for node in nodes})).region
+    home = nodes[0].region
+    for node in nodes:
+        for other in [each for each in nodes if each.region != node.region]:
+            eventually(lambda: f"linked to {other.name} " in cluster.log(node.name).read_text(), 120)  # noqa: B023
     return [node for node in nodes if node.region == home], [node for node in nodes if node.region != home]
 
 
@@ -72,7 +72,7 @@ def cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
 
 
 class Sessions:
-    """One session near the manager and two far from it, and new tables `t` and `u` with the rows 1 to 3."""
+    """One session in the first region and two in another, and new tables `t` and `u` with the rows 1 to 3."""
 
     def __init__(self, cluster: LocalCluster, stack: ExitStack) -> None:
         self.pool = stack.enter_context(ThreadPoolExecutor(3))
@@ -96,7 +96,7 @@ class Sessions:
         return started
 
     def round_trips(self, session: Connection, sql: str) -> int:
-        """Run statements, and return how often they have asked a lock manager in another region."""
+        """Run statements, and return how often they have asked another region for a lock."""
 
         def total() -> int:
             with urlopen(f"{node.url}/metrics") as reply:
@@ -118,17 +118,98 @@ def sessions(cluster: LocalCluster) -> Iterator[Sessions]:
 ADD = "UPDATE t SET v = v + 1 WHERE id = 1"
 
 
-def test_uncontended_writes_ask_no_other_region(sessions: Sessions) -> None:
-    writes = (
-        "UPDATE t SET v = 1 WHERE id = {0}; INSERT INTO child (t) VALUES (1); DELETE FROM u WHERE id = {0};"
-        "INSERT INTO t VALUES ({0}, 0) ON CONFLICT (id) DO UPDATE SET v = 2;"
-        "INSERT INTO u SELECT {0} * 1000 + i FROM generate_series(1, 300) i"
+def test_inserts_and_their_foreign_keys_ask_no_other_region(sessions: Sessions) -> None:
+    writes = "INSERT INTO child (t) VALUES (1); INSERT INTO u SELECT {} * 1000 + i FROM generate_series(1, 300) i"
+    sessions.far.execute(writes.format(1))  # The DDL has taken the tables.
+    sessions.near.execute("BEGIN;" + writes.format(2))
+    assert sessions.round_trips(sessions.far, writes.format(3)) == 0
+    sessions.near.execute("COMMIT")
+
+
+def test_rows_stay_with_the_region_that_uses_them(sessions: Sessions) -> None:
+    both = sessions.near, sessions.far
+    sessions.near.execute("INSERT INTO t SELECT i, 0 FROM generate_series(4, 2000) i")
+    work = "BEGIN; SELECT FROM t WHERE id = {0} FOR UPDATE; UPDATE t SET v = v + 1 WHERE id = {0}; COMMIT"
+    for number in (1500, 1501, 500, 501, 1100, 1101):
+        both[number % 2].execute(work.format(number))
+    for number in (1500, 1501, 500, 501):
+        assert sessions.round_trips(both[number % 2], work.format(number)) == 0
+
+    # One request gets all that a statement needs, and the unused rows around.
+    assert sessions.round_trips(sessions.far, "UPDATE t SET v = 5 WHERE id IN (500, 1100, 1500)") == 1
+    assert sessions.round_trips(sessions.far, "UPDATE t SET v = 5 WHERE id BETWEEN 600 AND 1000") == 0
+
+
+def test_an_inserted_row_belongs_to_its_region(sessions: Sessions) -> None:
+    both = sessions.near, sessions.far
+    for number in range(10, 20):
+        both[number % 2].execute(f"INSERT INTO u VALUES ({number}, 0)")
+    for session in both:  # The answer to this follows those for the new rows.
+        session.execute("UPDATE t SET v = 1")
+    for number in range(10, 20):
+        assert sessions.round_trips(both[number % 2], f"DELETE FROM u WHERE id = {number}") == 0
+
+
+def test_an_advisory_lock_stays_with_its_region_and_commits_nothing(sessions: Sessions) -> None:
+    position = "SELECT pg_current_wal_lsn()"
+    for key, session in enumerate((sessions.near, sessions.far) * 2):
+        session.execute(f"SELECT pg_advisory_xact_lock(9000 + {key % 2})")
+    assert sessions.round_trips(sessions.far, "SELECT pg_advisory_lock(9001)") == 0
+    assert not value(sessions.near, "SELECT pg_try_advisory_lock(9001)")
+    waiting = sessions.blocked(sessions.near, "SELECT pg_advisory_lock_shared(9001)")
+    sessions.far.execute("SELECT pg_advisory_unlock(9001)")
+    waiting.result()
+    before = value(sessions.far, position)
+    for _ in range(50):
+        assert value(sessions.far, "SELECT pg_try_advisory_xact_lock_shared(9001)")
+    assert value(sessions.far, f"SELECT pg_current_wal_lsn() - '{before}'") < 2500, "background commits are smaller"
+
+
+SHAPES = [
+    f"INSERT INTO child (t) VALUES (1) RETURNING id; {ADD}",
+    f"{ADD}; SELECT v FROM t WHERE id = 1",
+    f"{ADD} RETURNING *; SELECT set_config('app.tenant', '1', true)",
+    f"SAVEPOINT s; {ADD}; RELEASE s; NOTIFY changed",
+    "INSERT INTO t VALUES (1, 0) ON CONFLICT (id) DO UPDATE SET v = t.v + 1",
+    f"INSERT INTO u VALUES (9, 0) ON CONFLICT DO NOTHING; {ADD}",
+    f"DO $$ BEGIN INSERT INTO u VALUES (9, 0); EXCEPTION WHEN unique_violation THEN NULL; END $$; {ADD}",
+    f"CREATE TABLE IF NOT EXISTS u (id int); {ADD}",
+    f"SELECT pg_advisory_xact_lock(1); {ADD}",
+]
+
+
+@pytest.mark.parametrize("statements", SHAPES)
+def test_the_first_conflict_waits_and_both_commit(sessions: Sessions, statements: str) -> None:
+    sessions.far.execute(f"BEGIN; {statements}")
+    waiting = sessions.blocked(sessions.near, f"BEGIN; {statements}; COMMIT")
+    sessions.far.execute("COMMIT")
+    waiting.result()
+    assert value(sessions.far, "SELECT v FROM t WHERE id = 1") == 2
+
+
+@pytest.mark.parametrize("then", ["COMMIT", "SELECT 1", "DO $$ BEGIN PERFORM 1; EXCEPTION WHEN OTHERS THEN END $$"])
+def test_the_second_of_two_plain_inserts_gets_a_unique_violation(sessions: Sessions, then: str) -> None:
+    for session in (sessions.near, sessions.far) * 2:
+        session.execute("INSERT INTO u SELECT max(id) + 1 FROM u")
+    for session in (sessions.near, sessions.far):
+        session.execute("BEGIN; INSERT INTO u VALUES (99, 0)")
+    sessions.near.execute("COMMIT")
+    with pytest.raises(errors.UniqueViolation) as caught:
+        sessions.far.execute(then)
+    assert (caught.value.diag.constraint_name, caught.value.diag.message_detail) == (
+        "u_pkey",
+        "Key (id)=(99) already exists.",
     )
-    sessions.near.execute("BEGIN;" + writes.format(1))
-    assert sessions.round_trips(sessions.far, writes.format(2)) == 0
-    assert sessions.round_trips(sessions.also_far, writes.format(3)) == 0
-    sessions.near.execute("COMMIT; ALTER TABLE t ADD w int")
-    eventually(lambda: sessions.round_trips(sessions.far, ADD) == 0)
+
+
+@pytest.mark.parametrize("upsert_is_first", [False, True])
+def test_a_plain_insert_and_an_upsert_wait_for_each_other(sessions: Sessions, upsert_is_first: bool) -> None:
+    plain = "INSERT INTO u VALUES (9, 0)"
+    first, second = (plain, f"{plain} ON CONFLICT DO NOTHING")[:: -1 if upsert_is_first else 1]
+    sessions.far.execute(f"BEGIN; {first}")
+    waiting = sessions.blocked(sessions.near, second)
+    sessions.far.execute("COMMIT")
+    assert type(waiting.exception()) is (errors.UniqueViolation if upsert_is_first else type(None))
 
 
 @pytest.mark.parametrize("holder_is_far", [False, True])
@@ -177,26 +258,15 @@ def test_skip_locked_nowait_timeouts_and_savepoints(sessions: Sessions) -> None:
 
 
 @pytest.mark.parametrize("strength", ["UPDATE", "SHARE"])
-def test_skip_locked_passes_locked_rows_in_two_round_trips(sessions: Sessions, strength: str) -> None:
-    pass_locked_rows(sessions, strength, 1)
-
-
-@pytest.mark.release
-def test_skip_locked_takes_the_same_rows_without_busy_queues(tmp_path: Path) -> None:
-    with running(tmp_path, settings={"optimizations_off": '["busy_queues"]'}) as made, ExitStack() as stack:
-        pass_locked_rows(Sessions(made, stack), "UPDATE", 2)
-
-
-def pass_locked_rows(sessions: Sessions, strength: str, later_round_trips: int) -> None:
-    sessions.near.execute(f"BEGIN; SELECT FROM t WHERE id < 3 FOR {strength}")
-    take = "DELETE FROM t WHERE id = (SELECT id FROM t ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED)"
-    assert sessions.round_trips(sessions.far, take) <= 2
-    assert value(sessions.far, "SELECT max(id) FROM t") == 2
-    sessions.far.execute("INSERT INTO t VALUES (4, 0)")
-    assert sessions.round_trips(sessions.far, take) == later_round_trips
-    assert value(sessions.far, "SELECT max(id) FROM t") == 2
-    sessions.near.execute("COMMIT")
-    eventually(lambda: sessions.far.execute("SELECT FROM t FOR UPDATE SKIP LOCKED").rowcount == 2)
+def test_skip_locked_takes_a_batch_in_one_round_trip(sessions: Sessions, strength: str) -> None:
+    for number in range(4, 30):
+        (sessions.far, sessions.near)[number % 2].execute(f"INSERT INTO t VALUES ({number}, 0)")
+    sessions.near.execute(f"BEGIN; SELECT FROM t WHERE id < 5 FOR {strength}")
+    take = "DELETE FROM t WHERE id IN (SELECT id FROM t ORDER BY id LIMIT 20 FOR UPDATE SKIP LOCKED)"
+    assert sessions.round_trips(sessions.far, take) == 1
+    assert value(sessions.far, "SELECT array_agg(id ORDER BY id) FROM t") == [1, 2, 3, 4, 25, 26, 27, 28, 29]
+    sessions.near.execute("ROLLBACK")
+    assert sessions.far.execute("SELECT FROM t FOR UPDATE SKIP LOCKED").rowcount == 9
 
 
 def test_optimistic_transactions_ask_no_other_region(sessions: Sessions) -> None:
@@ -206,31 +276,32 @@ def test_optimistic_transactions_ask_no_other_region(sessions: Sessions) -> None
         assert sessions.round_trips(sessions.far, sql) == 0
 
 
-@pytest.mark.parametrize(
-    "start",
-    [
-        "SET boreal.cross_region_locks = always; BEGIN",
-        "BEGIN; DELETE FROM u; SET LOCAL boreal.cross_region_locks = always",
-        "BEGIN; SELECT set_config('boreal.cross_region_locks', 'always', true)",
-    ],
-)
-def test_the_setting_makes_the_first_conflict_wait(sessions: Sessions, start: str) -> None:
-    for sql in [*start.split(";"), ADD]:
-        sessions.far.execute(sql)
-    waiting = sessions.blocked(sessions.near, f"{ADD} RETURNING v")
-    sessions.far.execute("COMMIT")
-    assert waiting.result().fetchall() == [(2,)]
-
-
-@pytest.mark.parametrize("in_one_table", [True, False])
-def test_a_deadlock_has_one_victim(sessions: Sessions, in_one_table: bool) -> None:
-    """Otherwise one session waits in its region's lock table, and the other in the cluster's."""
-    first, second = sessions.far, sessions.near if in_one_table else sessions.also_far
-    other = f"UPDATE {'t' if in_one_table else 'u'} SET v = 1 WHERE id = 2"
+@pytest.mark.parametrize("other", ["UPDATE t SET v = 1 WHERE id = 2", "LOCK u", "SELECT pg_advisory_xact_lock(5)"])
+def test_a_deadlock_aborts_the_later_waiter(sessions: Sessions, other: str) -> None:
+    first, second = sessions.far, sessions.near
     first.execute("BEGIN; SELECT FROM t WHERE id = 1 FOR UPDATE")
     second.execute(f"BEGIN; {other}")
     both = sessions.blocked(first, other), sessions.pool.submit(second.execute, ADD)
-    assert {type(each.exception()) for each in both} == {errors.DeadlockDetected, type(None)}
+    assert [type(each.exception()) for each in both] == [type(None), errors.DeadlockDetected]
+
+
+def test_a_deadlock_that_another_order_of_a_queue_ends_aborts_nobody(sessions: Sessions) -> None:
+    sessions.far.execute("BEGIN; LOCK t IN ACCESS SHARE MODE")
+    sessions.near.execute("BEGIN; LOCK u")
+    ddl = sessions.blocked(sessions.also_far, "BEGIN; LOCK t; COMMIT")
+    first = sessions.blocked(sessions.far, "LOCK u IN ACCESS SHARE MODE; COMMIT")
+    sessions.near.execute("LOCK t IN ACCESS SHARE MODE; COMMIT")
+    first.result(), ddl.result()
+
+
+def test_statements_that_lock_the_same_rows_in_order_do_not_deadlock(sessions: Sessions) -> None:
+    both = sessions.near, sessions.far
+    for number in range(4, 40):
+        both[number % 2].execute(f"INSERT INTO t VALUES ({number}, 0)")
+    for _ in range(5):
+        for done in [sessions.pool.submit(each.execute, "BEGIN; UPDATE t SET v = v + 1; COMMIT") for each in both]:
+            done.result()
+    assert value(sessions.far, "SELECT sum(v) FROM t") == 390
 
 
 @pytest.mark.release
@@ -249,123 +320,12 @@ def test_a_migration_does_not_deadlock_with_a_request_in_transit(
         cluster.set_wan(SMALL_WAN)
 
 
-# ── replay ────────────────────────────────────────────────────────────────────────────────────────────────────────
-
-
-@pytest.mark.parametrize("prepare", [False, True])
-@pytest.mark.parametrize("then", ["COMMIT", "COMMIT AND CHAIN", "point", "scan"])
-def test_the_loser_of_the_first_conflict_is_replayed(sessions: Sessions, then: str, prepare: bool) -> None:
-    near, far = sessions.near, sessions.far
-
-    def add(table: str, amount: int, condition: str = "id = 1") -> None:
-        sql = f"UPDATE {table} SET v = v + {'%s' if prepare else amount} WHERE {condition} RETURNING id"
-        assert far.execute(sql, [amount] if prepare else None, prepare=prepare, binary=prepare).fetchall() == [(1,)]
-
-    far.execute("BEGIN; SELECT v FROM t")
-    far.execute("INSERT INTO child (t) VALUES (2); SELECT now()")
-    for amount in (1, 2):
-        add("u", amount)
-    add("t", 10)
-    near.execute(ADD)
-    if then.startswith("COMMIT"):
-        far.execute(then, prepare=prepare)
-    add("u", 4, "id + 0 = 1" if then == "scan" else "id = 1")
-    far.execute("COMMIT")
-    totals = "SELECT ARRAY[(SELECT sum(v) FROM t), (SELECT sum(v) FROM u), (SELECT count(*) FROM child)]"
-    assert value(near, totals) == [11, 7, 1]
-    assert sessions.round_trips(far, "INSERT INTO child (t) VALUES (1)") == 0
-    near.execute(f"BEGIN; {ADD}")
-    waiting = sessions.blocked(far, ADD)
-    near.execute("COMMIT")
-    waiting.result()
-
-
-@pytest.mark.parametrize(
-    "statements",
-    [
-        f"{ADD} RETURNING v",
-        f"{ADD} AND v = 0",
-        f"{ADD}; SELECT sum(v) FROM t",
-        f"{ADD}; INSERT INTO u SELECT 5 - v FROM t WHERE id = 1",
-        f"{ADD}; INSERT INTO child (t) VALUES (2) RETURNING id",
-        f"SELECT txid_current(); {ADD}",
-        f"{ADD}; EXPLAIN ANALYZE DELETE FROM u",
-        f"{ADD}; SAVEPOINT s; DELETE FROM u; ROLLBACK TO s; RELEASE s",
-        f"{ADD}; SELECT pg_advisory_xact_lock(1)",
-        f"{ADD}; UPDATE u SET v = set_config('app.tenant', '1', true)::int",
-        f"{ADD}; UPDATE u SET v = setval('child_id_seq', 5)",
-        f"{ADD}; SELECT repeat('x', 2000000)",
-    ],
-)
-def test_a_block_that_cannot_be_repeated_exactly_fails(sessions: Sessions, statements: str) -> None:
-    for sql in ["BEGIN", *statements.split(";")]:
-        sessions.far.execute(sql)
-    sessions.near.execute(ADD)
-    with pytest.raises(errors.SerializationFailure):
-        sessions.far.execute("COMMIT")
-    assert value(sessions.far, "SELECT ARRAY[(SELECT sum(v) FROM t), (SELECT count(*) FROM u)]") == [1, 3]
-
-
-def test_a_replay_starts_with_the_same_currval(sessions: Sessions) -> None:
-    draw = "INSERT INTO child DEFAULT VALUES"
-    for sql in (draw, "BEGIN", "UPDATE u SET v = currval('child_id_seq') + lastval()", draw, ADD):
-        sessions.far.execute(sql)
-    sessions.near.execute(ADD)
-    sessions.far.execute("COMMIT")
-    assert value(sessions.near, "SELECT max(v) = 2 * (SELECT min(id) FROM child) FROM u")
-
-
-def test_a_value_of_a_shared_sequence_does_not_prevent_a_replay(sessions: Sessions) -> None:
-    draw = "SELECT nextval('child_id_seq')"
-    for session in (sessions.near, sessions.far) * 3:
-        session.execute(draw)
-    sessions.far.execute("BEGIN")
-    drawn = [value(sessions.far, draw) for _ in range(3)]
-    sessions.far.execute(ADD)
-    sessions.near.execute(ADD)
-    sessions.far.execute("COMMIT")
-    assert value(sessions.near, draw) > drawn[-1]
-
-
-def test_a_job_stays_locked_during_a_replay(sessions: Sessions) -> None:
-    take = "SELECT id FROM u ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED"
-    for sql in ("BEGIN", take, "DELETE FROM u WHERE id = 1", ADD):
-        sessions.far.execute(sql)
-    sessions.near.execute(ADD)
-    waiting = sessions.blocked(sessions.near, "SELECT FROM u WHERE id = 1 FOR UPDATE")
-    sessions.far.execute("COMMIT")
-    assert waiting.result().rowcount == 0
-
-
-@pytest.mark.parametrize("clause", ["FOR UPDATE", "FOR UPDATE SKIP LOCKED", "FOR SHARE NOWAIT"])
-def test_no_replay_releases_the_lock_of_a_clause(sessions: Sessions, clause: str) -> None:
-    for sql in ("BEGIN", ADD, f"SELECT id FROM u WHERE id = 1 {clause}"):
-        sessions.far.execute(sql)
-    sessions.near.execute(ADD)
-    with pytest.raises(errors.SerializationFailure):
-        sessions.far.execute("COMMIT")
-    assert value(sessions.far, "SELECT sum(v) FROM t") == 1
-
-
-# ── the manager ───────────────────────────────────────────────────────────────────────────────────────────────────
-
-
-def test_the_manager_moves_to_its_users_with_all_locks_and_waits(cluster: LocalCluster, sessions: Sessions) -> None:
-    sessions.near.execute(f"BEGIN; SELECT FROM t FOR UPDATE; {ADD}")
-    waiting = sessions.blocked(sessions.also_far, f"{ADD} RETURNING v")
-    sessions.far.execute(
-        f"INSERT INTO u SELECT generate_series(4, {2 * MOVE_REQUESTS}); COMMIT; SELECT FROM u FOR SHARE NOWAIT"
-    )
-    eventually(lambda: sessions.nodes[1] in near_and_far(cluster)[0])
-    assert sessions.round_trips(sessions.far, "SELECT FROM u FOR UPDATE") == 0
-    assert sessions.far.execute("SELECT FROM t FOR UPDATE SKIP LOCKED").rowcount == 0
-    sessions.near.execute("COMMIT")
-    assert waiting.result().fetchall() == [(2,)]
+# ── failures ─────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 
 @pytest.mark.release
 @pytest.mark.parametrize("fault", ["kill", "pause", "partition"])
-def test_locks_and_waits_survive_the_region_of_the_manager(tmp_path: Path, fault: str) -> None:
+def test_locks_and_waits_survive_another_region(tmp_path: Path, fault: str) -> None:
     with running(tmp_path, LocalCluster.module, witness=False) as made, ExitStack() as stack:
         sessions = Sessions(made, stack)
         lost = sessions.nodes[0].name
@@ -398,6 +358,23 @@ def test_a_block_that_has_lost_a_lock_in_a_partition_fails(tmp_path: Path) -> No
         assert value(sessions.near, "SELECT count(*) FROM child") == 0
 
 
+@pytest.mark.release
+def test_an_advisory_lock_has_one_holder_while_a_link_is_cut(tmp_path: Path) -> None:
+    """Both regions reach the journal, but not each other. The lock goes to whichever has asked last."""
+    with running(tmp_path, "tests.unlinked_regions") as made, ExitStack() as stack:
+        first, second = [
+            stack.enter_context(closing(psycopg.connect(node.dsn, autocommit=True)))
+            for node in made.nodes
+            if node.runs_sql
+        ]
+        first.execute("CREATE TABLE log (n int); SELECT pg_advisory_lock(1)")
+        first.execute("BEGIN; INSERT INTO log VALUES (1)")
+        second.execute("SELECT pg_advisory_lock(1); INSERT INTO log VALUES (2)")
+        with pytest.raises(psycopg.OperationalError):
+            first.execute("COMMIT")
+        assert value(second, "SELECT array_agg(n) FROM log") == [2]
+
+
 def _succeeds(session: Connection, sql: str) -> bool:
     try:
         session.execute(sql)
@@ -409,19 +386,15 @@ def _succeeds(session: Connection, sql: str) -> bool:
 # ── interleavings ─────────────────────────────────────────────────────────────────────────────────────────────────
 
 
-_ONLY_IN_A_REGION = "repeatable read begins behind its table lock"
-"""Above READ COMMITTED, LOCK TABLE does not wait for the writers of other regions."""
-
-
-def _always(cluster: LocalCluster) -> list[str]:
+def _in_turn(cluster: LocalCluster) -> list[str]:
     near, far = near_and_far(cluster)
-    return [f"{node.dsn} options='{ALWAYS}'" for node in (far[0], near[0], far[-1])]
+    return [node.dsn for node in (far[0], near[0], far[-1])]
 
 
 @pytest.mark.release
-@pytest.mark.parametrize("steps", [each for each in cases() if each.id != _ONLY_IN_A_REGION])
+@pytest.mark.parametrize("steps", list(cases()))
 def test_fixed_interleaving(cluster: LocalCluster, oracle: Oracle, steps: list[tuple[int, str]]) -> None:
-    assert transcript(_always(cluster), steps) == transcript([oracle.dsn], steps)
+    assert transcript(_in_turn(cluster), steps) == transcript([oracle.dsn], steps)
 
 
 @pytest.mark.release
@@ -434,10 +407,10 @@ def test_random_interleaving(cluster: LocalCluster, oracle: Oracle, seed: int) -
         with closing(Stage(dsns)) as stage:
             return stage.run(steps) + stage.tables()
 
-    found = outcome(_always(cluster))
+    found = outcome(_in_turn(cluster))
     assert found == expected or found == outcome([near_and_far(cluster)[0][0].dsn])
 
 
 @pytest.mark.release
-def test_random_transactions_never_fail_with_the_setting(cluster: LocalCluster) -> None:
-    check_random_transactions(_always(cluster), 80)
+def test_random_transactions_never_fail_with_40001(cluster: LocalCluster) -> None:
+    check_random_transactions(_in_turn(cluster), 80)

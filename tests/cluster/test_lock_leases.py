@@ -24,7 +24,7 @@ from tests.cluster.test_region_locks import PLACEMENTS, REGIONS, Connection, Ses
 from tests.compat.test_interleavings import Stage, random_interleaving
 from tests.frontend.session.test_lock_waits import metric
 from tests.oracle import Oracle
-from tests.region import manager_first, region
+from tests.region import coordinator_first, region
 from tests.server import Server
 from tests.tiers import seeds
 
@@ -76,7 +76,7 @@ class Leased(Sessions):
 
 @pytest.fixture
 def leased(nodes: list[Server]) -> Iterator[Leased]:
-    nodes[:] = manager_first(nodes)
+    nodes[:] = coordinator_first(nodes)
     if fetch_status(f"http://127.0.0.1:{nodes[1].http_port}").leader:  # Tests stop that node, and expect no election.
         nodes[1:] = nodes[2], nodes[1]
     with ExitStack() as stack:
@@ -284,8 +284,8 @@ def test_a_node_with_the_switch_off_makes_every_statement_ask(without: int) -> N
         for each in nodes:  # the node that restarts last is not the manager
             each.stop()
             each.start()
-            manager_first(nodes)
-        assert manager_first(nodes) == nodes
+            coordinator_first(nodes)
+        assert coordinator_first(nodes) == nodes
         with nodes[1].connect() as session:
             session.execute("CREATE TABLE t (id int PRIMARY KEY)")
             before = round_trips(nodes[1])

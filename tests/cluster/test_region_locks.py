@@ -1,10 +1,9 @@
 """READ COMMITTED behaves as on one node, whichever nodes of a region the sessions use.
 
-Method: three voting members of one region run as real processes; the first is the lock manager. The interleavings of
+Method: three voting members of one region run as real processes. The interleavings of
 tests/compat/test_interleavings.py run with their sessions on different nodes and must match PostgreSQL. Other tests
 cover the load of clients that never retry, large statements, the lock views, and the loss of a node. `make
-release-check` repeats them on stateless gateways, on a full node with two of those, and with lock leases that are
-granted at every chance.
+release-check` repeats them on stateless gateways, and on a full node with two of those.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ from tests.cluster.test_moving_consumer import value_of, wait_until
 from tests.compat.test_interleavings import Stage, cases, random_interleaving, transcript
 from tests.local_cluster import LocalCluster
 from tests.oracle import Oracle
-from tests.region import gateway_region, manager_first, region
+from tests.region import coordinator_first, gateway_region, region
 from tests.server import Server
 from tests.tiers import FUZZ, seeds
 
@@ -39,7 +38,7 @@ pytestmark = [pytest.mark.xdist_group("region_locks"), pytest.mark.timeout(300)]
 
 Connection = psycopg.Connection[tuple[Any, ...]]
 
-PLACEMENTS = {"manager first": (0, 1, 2), "manager second": (1, 0, 2), "manager unused": (1, 2, 1)}
+PLACEMENTS = {"in order": (0, 1, 2), "swapped": (1, 0, 2), "two nodes": (1, 2, 1)}
 """The node of each of an interleaving's three sessions."""
 
 
@@ -47,8 +46,6 @@ REGIONS: dict[str, Callable[..., AbstractContextManager[list[Server]]]] = {
     "members": region,
     "gateways": gateway_region,
     "mixed": partial(gateway_region, is_mixed=True),
-    "members with leases": partial(region, module="tests.eager_leases"),
-    "gateways with leases": partial(gateway_region, module="tests.eager_leases"),
 }
 
 
@@ -66,7 +63,7 @@ class Sessions:
 
     def __init__(self, nodes: list[Server], stack: ExitStack) -> None:
         self._pool = stack.enter_context(ThreadPoolExecutor(3))
-        self.manager, self.second, self.third = self.all = [stack.enter_context(node.connect()) for node in nodes]
+        self.first, self.second, self.third = self.all = [stack.enter_context(node.connect()) for node in nodes]
         self.observer: Connection = stack.enter_context(nodes[2].connect())
         self.observer.execute(
             "DROP TABLE IF EXISTS t; CREATE TABLE t (id int PRIMARY KEY, v int);"
@@ -93,7 +90,7 @@ class Sessions:
 
 @pytest.fixture
 def sessions(nodes: list[Server]) -> Iterator[Sessions]:
-    nodes[:] = manager_first(nodes)
+    nodes[:] = coordinator_first(nodes)
     with ExitStack() as stack:
         made = Sessions(nodes, stack)
         yield made
@@ -105,7 +102,7 @@ def sessions(nodes: list[Server]) -> Iterator[Sessions]:
 
 
 @pytest.mark.fuzz
-@pytest.mark.parametrize("placement", PLACEMENTS if FUZZ else ["manager first"])
+@pytest.mark.parametrize("placement", PLACEMENTS if FUZZ else ["in order"])
 @pytest.mark.parametrize("steps", list(cases()) if FUZZ else list(cases())[4::12])
 def test_fixed_interleaving(nodes: list[Server], oracle: Oracle, steps: list[tuple[int, str]], placement: str) -> None:
     dsns = [nodes[place].dsn for place in PLACEMENTS[placement]]
@@ -123,7 +120,7 @@ def test_random_interleaving(nodes: list[Server], oracle: Oracle, seed: int) -> 
             return stage.run(steps) + stage.tables()
 
     found = outcome([nodes[place].dsn for place in list(PLACEMENTS.values())[seed % 3]])
-    assert found == expected or found == outcome([manager_first(nodes)[0].dsn])
+    assert found == expected or found == outcome([coordinator_first(nodes)[0].dsn])
 
 
 # ── load ──────────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -162,7 +159,7 @@ ALTER TABLE item ALTER v SET DEFAULT {a}
 
 @pytest.mark.fuzz
 def test_random_transactions_never_fail_with_40001(nodes: list[Server]) -> None:
-    """Concurrent sessions reach the races between a statement and the answer of the lock manager."""
+    """Concurrent sessions reach the races between a statement and the answer of another node."""
     check_random_transactions([node.dsn for node in nodes], 80 if FUZZ else 8)
 
 
@@ -206,7 +203,7 @@ def check_random_transactions(dsns: list[str], count: int) -> None:
 def test_deadlock_over_three_nodes(sessions: Sessions) -> None:
     for number, session in enumerate(sessions.all, 1):
         session.execute(f"BEGIN; UPDATE t SET v = v + 1 WHERE id = {number}")
-    first = sessions.blocked(sessions.manager, "UPDATE t SET v = v + 1 WHERE id = 2; COMMIT")
+    first = sessions.blocked(sessions.first, "UPDATE t SET v = v + 1 WHERE id = 2; COMMIT")
     second = sessions.blocked(sessions.second, "UPDATE t SET v = v + 1 WHERE id = 3; COMMIT")
     with pytest.raises(errors.DeadlockDetected):
         sessions.third.execute("UPDATE t SET v = v + 1 WHERE id = 1")
@@ -230,7 +227,7 @@ def test_every_node_shows_the_locks_of_the_region(sessions: Sessions) -> None:
     txid = sessions.second.execute("SELECT txid_current() & 4294967295").fetchall()[0][0]
     waiting = sessions.blocked(sessions.third, "UPDATE t SET v = 2 WHERE id = 1")
     sql = "SELECT pid, mode, granted, coalesce(relation::regclass::text, transactionid::text) FROM pg_locks"
-    for session in (sessions.manager, sessions.observer):
+    for session in (sessions.first, sessions.observer):
         for padding in ("", " " * TEXT_HERE_MAX + ";"):  # a long text runs in a forked worker
             assert sorted(session.execute(sql + " WHERE true" + padding).fetchall()) == sorted(
                 [
@@ -253,17 +250,17 @@ def test_a_wait_that_times_out_leaves_the_queue(sessions: Sessions) -> None:
     with pytest.raises(errors.LockNotAvailable):
         sessions.third.execute("UPDATE t SET v = 2 WHERE id = %s", (1,))
     sessions.second.execute("COMMIT")
-    sessions.manager.execute("UPDATE t SET v = 3 WHERE id = 1")
+    sessions.first.execute("UPDATE t SET v = 3 WHERE id = 1")
     with pytest.raises(errors.LockNotAvailable):
-        sessions.manager.execute("SELECT FROM t WHERE id = 2 FOR UPDATE NOWAIT")
+        sessions.first.execute("SELECT FROM t WHERE id = 2 FOR UPDATE NOWAIT")
 
 
 def test_a_large_statement_waits_and_holds_all_its_rows(sessions: Sessions) -> None:
     sessions.observer.execute("INSERT INTO t SELECT i, 0 FROM generate_series(4, 2500) i")
-    sessions.manager.execute("BEGIN; UPDATE t SET v = 10 WHERE id = 2")
+    sessions.first.execute("BEGIN; UPDATE t SET v = 10 WHERE id = 2")
     sessions.third.execute("BEGIN; UPDATE t SET v = 10 WHERE id = 2000")
     large = sessions.blocked(sessions.second, "BEGIN; UPDATE t SET v = v + 1")
-    sessions.manager.execute("COMMIT")
+    sessions.first.execute("COMMIT")
     sessions.third.execute("COMMIT")
     large.result()
     last = sessions.blocked(sessions.third, "UPDATE t SET v = v + 100 WHERE id = 2500")
@@ -276,7 +273,7 @@ def test_a_large_statement_waits_and_holds_all_its_rows(sessions: Sessions) -> N
 def test_the_locks_of_a_very_large_transaction_end_with_it(sessions: Sessions) -> None:
     """So many locks are released in steps, the oldest last, and an optimistic COMMIT does not wait for them."""
     sessions.second.execute("INSERT INTO t SELECT i, 0 FROM generate_series(4, 60000) i")
-    for session in (sessions.second, sessions.manager):
+    for session in (sessions.second, sessions.first):
         session.execute("UPDATE t SET v = v + 1")
         sessions.second.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; UPDATE t SET v = v + 1 WHERE id = 1; COMMIT")
     assert sessions.value("SELECT sum(v) FROM t") == 120002
@@ -317,7 +314,7 @@ def test_a_forked_worker_waits_before_it_sends_rows(sessions: Sessions, run: Cal
 
 @pytest.mark.parametrize("size", [1, 9_000_000], ids=["in the node", "forked"])
 @pytest.mark.parametrize("has_committed", [True, False])
-@pytest.mark.parametrize("place", [0, 1], ids=["manager", "second"])
+@pytest.mark.parametrize("place", [0, 1], ids=["first", "second"])
 def test_rows_are_not_sent_if_another_changed_them_during_the_statement(
     sessions: Sessions, place: int, has_committed: bool, size: int
 ) -> None:
@@ -339,7 +336,7 @@ def test_rows_are_not_sent_if_another_changed_them_during_the_statement(
 
 
 @pytest.mark.parametrize("default", ["0", "random()"])  # rows are inserted in bulk, or one by one
-@pytest.mark.parametrize("place", [0, 1], ids=["manager", "second"])
+@pytest.mark.parametrize("place", [0, 1], ids=["first", "second"])
 def test_copy_sees_the_keys_that_changed_while_it_awaited_data(sessions: Sessions, place: int, default: str) -> None:
     def copy(row: str, meanwhile: str) -> None:
         with sessions.all[place].cursor().copy("COPY child (id, parent) FROM STDIN") as rows:
@@ -366,21 +363,21 @@ def test_an_inline_statement_waits_for_a_row_that_it_then_does_not_read(sessions
     sessions.second.execute("UPDATE t SET v = id; ALTER TABLE t ADD UNIQUE (v), ADD note text")
     sessions.second.execute("INSERT INTO t SELECT i, i FROM generate_series(4, 500) i")
     for _ in range(3):
-        with sessions.manager.transaction(force_rollback=True):
-            sessions.manager.execute(sql)
+        with sessions.first.transaction(force_rollback=True):
+            sessions.first.execute(sql)
     sessions.second.execute("BEGIN; UPDATE t SET v = 0, note = repeat('x', 3000) WHERE id = 1")
-    waiting = sessions.blocked(sessions.manager, sql)
+    waiting = sessions.blocked(sessions.first, sql)
     sessions.second.execute("COMMIT")
     assert waiting.result().rowcount == 0
 
 
 def test_a_writer_sees_the_holder_of_a_table_lock_that_ends_while_it_runs(sessions: Sessions) -> None:
-    sessions.manager.execute("BEGIN; LOCK t; UPDATE t SET v = 5")
+    sessions.first.execute("BEGIN; LOCK t; UPDATE t SET v = 5")
     sql = "INSERT INTO t SELECT 4, max(v) FROM t WHERE pg_sleep(0.1)::text = '' RETURNING v"
     running = sessions.start(lambda: sessions.second.execute(sql).fetchall())
     while not sessions.value("SELECT count(*) FROM pg_stat_activity WHERE query = %s", sql):
         time.sleep(0.005)
-    sessions.manager.execute("COMMIT")
+    sessions.first.execute("COMMIT")
     assert running.result() == [(5,)]
 
 
@@ -434,7 +431,7 @@ def test_an_index_build_does_not_fail_a_writer(sessions: Sessions, kind: str) ->
 @pytest.mark.release
 def test_a_role_over_its_budget_is_not_delayed_while_it_blocks_others(nodes: list[Server], sessions: Sessions) -> None:
     sessions.observer.execute("CREATE ROLE spender LOGIN; GRANT ALL ON t TO spender")
-    for node, waiter in ((nodes[0], sessions.second), (nodes[1], sessions.manager)):
+    for node, waiter in ((nodes[0], sessions.second), (nodes[1], sessions.first)):
         sessions.observer.execute("ALTER ROLE spender SET boreal.dpu_per_minute = 1000000")
         with node.connect(user="spender") as spender:
             spender.execute("BEGIN; UPDATE t SET v = 1 WHERE id = 1")
@@ -512,11 +509,11 @@ def test_a_dead_node_frees_its_rows(nodes: list[Server], sessions: Sessions) -> 
         nodes[1].start()
     sessions.third.execute("COMMIT")
     assert sessions.value("SELECT v FROM t WHERE id = 1") == 2
-    assert manager_first(nodes)[0] is nodes[0]
+    assert coordinator_first(nodes)[0] is nodes[0]
 
 
 @pytest.mark.release
-@pytest.mark.parametrize("paused", [0, 1], ids=["manager", "holder"])
+@pytest.mark.parametrize("paused", [0, 1], ids=["bystander", "holder"])
 def test_a_silent_node_blocks_no_row_for_good(paused: int) -> None:
     with region(has_timeouts=True) as nodes, ExitStack() as stack:
         sessions = Sessions(nodes, stack)
@@ -558,20 +555,20 @@ def test_draining_another_node_costs_nothing(nodes: list[Server], sessions: Sess
 
 
 @pytest.mark.fuzz
-def test_losing_the_lock_manager_under_load_loses_no_commit_and_hangs_no_client(nodes: list[Server]) -> None:
-    manager, *others = manager_first(nodes)
+def test_losing_a_node_under_load_loses_no_commit_and_hangs_no_client(nodes: list[Server]) -> None:
+    lost, *others = coordinator_first(nodes)
     each, result = 60 if FUZZ else 5, region_load.Result()
-    region_load.prepare(manager, 0)
+    region_load.prepare(lost, 0)
     with ThreadPoolExecutor(1) as pool:
         running = pool.submit(region_load.run, others, "tpcb", each, result)
         while len(result.seconds) < region_load.CLIENTS and not running.done():
             time.sleep(0.005)
-        manager.kill()
+        lost.kill()
         running.result()
-    assert set(result.errors) <= {"40001", "40003", "57P03"}  # the last two if the manager was also the leader
-    manager.start()
-    assert manager_first(nodes)[0] is not manager
-    found = region_load.committed_count(manager, "tpcb")
+    assert set(result.errors) <= {"40001", "40003", "57P03"}  # the last two if the lost node was the leader
+    lost.start()
+    assert coordinator_first(nodes)[0] is not lost
+    found = region_load.committed_count(lost, "tpcb")
     assert len(result.seconds) <= found <= len(result.seconds) + result.errors["40003"]
     for node in others:  # They may have lost their only member.
         wait_until(partial(value_of, node, "SELECT true"))

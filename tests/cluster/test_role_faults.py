@@ -398,9 +398,9 @@ def test_sorted_loads_are_interrupted(tmp_path: Path, is_power_lost: bool) -> No
 
 
 def lock_manager(cluster: ScaleOut) -> tuple[Server, Server]:
-    """Return the one of two gateways that manages the row locks, and the other."""
+    """Return the one of two gateways that coordinates the region, and the other."""
     first, second = cluster.gateways
-    is_second = re.findall(r"(g\d) now manages the row locks", first.log.read_text())[-1:] == ["g2"]
+    is_second = re.findall(r"(g\d) now coordinates", first.log.read_text())[-1:] == ["g2"]
     return (second, first) if is_second else (first, second)
 
 

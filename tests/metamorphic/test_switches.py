@@ -296,10 +296,8 @@ def test_every_switch_is_tested() -> None:
     tested_separately.append("bloom_filters")  # It needs flushed files; see tests/storage/test_size_and_age.py.
     tested_separately.append("storage_pushdown")  # It needs a gateway; see tests/cluster/test_pushdown.py.
     tested_separately += ["feed_shares", "feed_relays"]  # on a cluster, in tests/simulation/test_scale_out.py
-    tested_separately.append("lock_leases")  # It needs a region; see tests/cluster/test_lock_leases.py.
-    tested_separately += ["direct_reads", "row_claims"]  # in tests/deploy/server/node/test_without_messages.py
+    tested_separately.append("direct_reads")  # in tests/deploy/server/node/test_without_messages.py
     tested_separately.append("waits_by_key")  # It needs two regions; see tests/cluster/test_commits_in_flight.py.
-    tested_separately.append("busy_queues")  # So does this; see tests/cluster/test_cross_region_locks.py.
     tested_separately.append("plan_warm_up")  # It needs a restart; see tests/frontend/services/test_warm_up.py.
     assert sorted([*CHANGES_CODE, *WITNESSES, *tested_separately]) == sorted(optimizations.NAMES)
 

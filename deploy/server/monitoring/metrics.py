@@ -484,14 +484,14 @@ METRICS: tuple[Metric, ...] = (
     ),
     counter(
         "boreal_lock_round_trips",
-        "Number of times a transaction has asked the region's lock manager, on another node, and awaited the answer.",
+        "Number of times a transaction has asked other nodes for a lock, and awaited the answer.",
         _served(lambda services: services.row_locks.round_trips_count),
         combine=add,
     ),
     counter(
         "boreal_cross_region_lock_round_trips",
-        "Number of times a transaction has asked the cluster's lock manager in another region, and awaited the answer.",
-        _served(lambda services: services.cluster_manager.leases.round_trips_count),
+        "Number of times a transaction has asked another region for a lock, and awaited the answer.",
+        _served(lambda services: services.row_locks.distant_round_trips_count),
         combine=add,
     ),
     counter(

@@ -19,7 +19,6 @@ from frontend.services.backend import Backend
 from frontend.services.node_leases import NodeLease, gateways_in, gateways_outside
 from frontend.services.region import Region
 from frontend.stream.tail import JournalTailer
-from frontend.transaction.row_claims import RowClaims
 from frontend.wire.codec.limits import WireLimits
 from journal.configuration import Peer
 from journal.remote.messages import SQL_MEMBERS, TRANSACTION_ID
@@ -139,8 +138,6 @@ class GatewaySql(SqlPart):
             monotonic=clock.monotonic,
         )
         super().__init__(part, backend, lease.ids, limits, has_tls=has_tls)
-        if secondary is not None and secondary.socket_directory is not None:
-            self.services.region_locks.use_claims(RowClaims(secondary.claims_file, secondary.number))
 
     @property
     def waiting_for(self) -> str:
@@ -173,7 +170,7 @@ class GatewaySql(SqlPart):
         self._part.lease.maintain()
 
     async def _join_region(self) -> None:
-        """Find the region's lock manager, and wait up to `join_seconds` for the storage nodes."""
+        """Find the other SQL nodes, and wait up to `join_seconds` for the storage nodes."""
         members: dict[str, Peer] = {}
         distant: dict[str, Peer] = {}
         with contextlib.suppress(ConnectionError):  # those members also connect to this gateway

@@ -28,7 +28,7 @@ class Setup(NamedTuple):
         tables: The main process if it has the tables, or None if storage nodes have them.
         view_path: The directory of the storage view of the main process.
         socket_directory: The directory of the `LocalNetwork`, or None if the cluster's network is used.
-        shared_file, claims_file: The files of the `SharedMemory`, and of a single node's `RowClaims`.
+        shared_file: The file of the `SharedMemory`.
         reserve_bytes: The free disk space at which the main process refuses writes.
         started_us: When the main process started, in microseconds since the Unix epoch.
         main_node_id: The node number of the main process.
@@ -42,7 +42,6 @@ class Setup(NamedTuple):
     view_path: Path
     socket_directory: Path | None
     shared_file: Path
-    claims_file: Path
     reserve_bytes: int
     started_us: int
     main_node_id: int

@@ -41,7 +41,6 @@ from deploy.server.node.secondary_tables import WholeView
 from deploy.server.node.sql_part import SqlPart
 from frontend.offload.channel import PICKLE
 from frontend.offload.child_process import ChildProcess
-from frontend.transaction.row_claims import RowClaims
 from journal.configuration import Peer
 from journal.errors import BorealError
 from storage.encoding.versions import DamagedView
@@ -113,12 +112,8 @@ class SecondaryProcesses:
         self._tasks: list[asyncio.Task[None]] = []
         self._ended_counters: Counter[tuple[str, ...]] = Counter()
         self._is_stopping = False
-        self._claims_file = self._new_memory(RowClaims.size_bytes(count))
-        self._claims = RowClaims(self._claims_file, 0)
-        context.closing.callback(self._claims.close)
-        if not context.config.node.members:
-            sql.services.region_locks.use_claims(self._claims)
-            sql.services.region_locks.after_commits = lambda callback: context.spawn(self._after_commits(callback))
+        if not context.config.node.members and (locks := sql.services.cluster_locks) is not None:
+            locks.table.peers.catch_up = lambda callback: context.spawn(self._after_commits(callback))
         self._shared_file = self._new_memory(SharedMemory.size_bytes(count))
         self._shared = SharedMemory(self._shared_file)
         self._listener.share_count = partial(self._shared.share, 0)
@@ -193,7 +188,6 @@ class SecondaryProcesses:
             self._retire(secondary)
             name = process_name(self._journal.name, secondary.number)
             await self._journal.revoke_leases(name.__eq__)  # which frees its advisory locks and replication slots
-            self._claims.clear(secondary.number, self._sql.services.view.snapshot)
             if self._is_stopping:
                 return
             if served_seconds > HEALTHY_SECONDS:
@@ -270,7 +264,6 @@ class SecondaryProcesses:
             self._sql.services.view.path,
             None if node.members else self._directory,
             self._shared_file,
-            self._claims_file,
             self._context.disk.reserve_bytes,
             self._sql.services.started_us,
             self._sql.services.backend.node_id,

@@ -48,7 +48,7 @@ from frontend.services.node_state import NodeOptions, Services
 from frontend.services.plans.plan_cache import PLAN_BYTES_MAX
 from frontend.services.plans.warm_up import WarmUp
 from frontend.services.region import ANSWER_SECONDS_MAX
-from frontend.session.protocol.deadlocks import end_deadlocks, serve_lock_waits
+from frontend.session.protocol.deadlocks import DeadlockDetector
 from frontend.session.protocol.dropped_databases import end_sessions_of_dropped_databases
 from frontend.session.protocol.job_session import JobConnection
 from frontend.session.protocol.memory_pressure import end_largest
@@ -133,6 +133,7 @@ class SqlPart(ABC):
         if (exporter_class := load_tracing()) is not None:
             services.export_trace = (exporter := exporter_class(self.config)).export
             context.closing.push_async_callback(exporter.close)
+        self._deadlocks = DeadlockDetector(services)
         journal.oldest_snapshot = services.oldest_snapshot
         self.usage_saver = UsageSaver(services.usage)
         self.warm_up = WarmUp(services.planner, context.directory / RECENT_STATEMENTS_NAME)
@@ -156,7 +157,8 @@ class SqlPart(ABC):
             self.registry.forward = self._forward_cancel
             services.region.serve(_CANCEL, lambda link, key, reply: reply(self.registry.forwarded(key)))
             context.closing.callback(services.region.leave)
-            context.closing.callback(services.region_locks.leave)
+            if services.cluster_locks is not None:
+                context.closing.callback(services.cluster_locks.table.peers.leave)
 
     @property
     def _is_single_node(self) -> bool:
@@ -277,7 +279,6 @@ class SqlPart(ABC):
         serve_open_transactions(services)
         serve_tracked_writers(services)
         serve_lock_views(services)
-        serve_lock_waits(services)
         return services
 
     def _worker_pool(self, transaction_ids: TransactionIds, view: StorageView) -> WorkerPool:
@@ -334,7 +335,7 @@ class SqlPart(ABC):
         return await self._listen_locally(self.listener) or config.ports.pg_host
 
     async def _join_region(self) -> None:
-        """Find the region's lock manager, which must be known before the first client writes."""
+        """Find the other SQL nodes, which must be known before the first client takes a lock."""
         await self.services.region.join()
 
     async def _listen_locally(self, listener: Listener) -> str:
@@ -406,7 +407,7 @@ class SqlPart(ABC):
     async def _periodic_cleanup(self, services: Services) -> None:
         """Run periodic cleanup.
 
-        Release replication slots and advisory locks left behind by sessions, break deadlocks, and terminate sessions
+        Release replication slots left behind by sessions, break deadlocks, and terminate sessions
         whose database was dropped or whose login was revoked. Also give the adjudicator the oldest snapshot for which
         it must keep conflict history.
         """
@@ -422,9 +423,8 @@ class SqlPart(ABC):
             self._keep_conflicts_since(services.oldest_changing_snapshot())
             services.slots.clean_up()
             services.region.maintain(has_quorum=self._journal.has_joined, is_ready=not self.waiting_for)
-            services.region_locks.maintain()
-            services.cluster_manager.maintain()
-            services.locks.maintain()
+            if services.cluster_locks is not None:
+                services.cluster_locks.maintain(has_quorum=self._journal.has_joined)
             services.index_builds.poll()
             services.usage.poll()
             services.sequences.poll()
@@ -432,7 +432,7 @@ class SqlPart(ABC):
             services.status_requests.poll(lambda txid: local_status(services, txid))
             services.transactions.poll()
             poll_tracked_writers(services)
-            end_deadlocks(services)
+            self._deadlocks.poll()
             end_sessions_of_dropped_databases(services)
             if self.revocations is not None:
                 self.revocations.poll()

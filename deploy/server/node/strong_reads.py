@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from storage.view import StorageView
 
 _BACKGROUND = (
-    keys.prefix(messages.LOCKS_STORAGE_ID, 1),  # heartbeats
+    keys.prefix(messages.LOCKS_STORAGE_ID, 1),  # the heartbeats of advisory locks in version 0.2.0
     *[
         storage.to_bytes(RELATION_BYTES)
         for storage in (

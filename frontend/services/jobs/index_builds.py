@@ -50,15 +50,14 @@ import msgspec
 
 from frontend.errors import SqlError, truncated
 from frontend.evaluation.context import plain_context
+from frontend.locks.modes import DDL_SHARE
+from frontend.locks.table import QUEUED_ROUND_TRIPS, SHARE, LockConflict, RemoteRequests
 from frontend.services.node_leases import has_left, holder_in
 from frontend.services.usage import Account, Usage
 from frontend.sql.ddl.draft import CatalogDraft, IdentifierAllocator
 from frontend.sql.ddl.table_parts import constraints, index_jobs, table_rewrite
 from frontend.sql.executor.prefetching import prefetch_keys
-from frontend.transaction.lock_modes import DDL_SHARE
-from frontend.transaction.locks import SHARE, LockConflict
 from frontend.transaction.meter import Meter, MeteredScan
-from frontend.transaction.remote_locks import Requester
 from frontend.transaction.transaction import Transaction
 from frontend.transaction.write_buffer import DELETE, ENTRY_PUT, INSERT, UNIQUE_PUT, UPDATE
 from journal.errors import NodeFatal, StatementFailed
@@ -80,11 +79,10 @@ from storage.mvcc.index_jobs import (
 )
 
 if TYPE_CHECKING:
+    from frontend.locks.table import LockTable
     from frontend.services.backend import Backend
     from frontend.services.committer import Committer
-    from frontend.services.locks.region_locks import RegionLocks
     from frontend.sql.ddl.environment import DdlEnvironment
-    from frontend.transaction.locks import LockTable
     from storage.catalog.catalog import Catalog
 
 ROWS_MAX = 1024
@@ -222,7 +220,7 @@ class IndexBuilds:
     """Set by the node, because sessions belong to a higher layer."""
 
     def __init__(
-        self, node: Backend, committer: Committer, locks: RegionLocks, identifiers: IdentifierAllocator, usage: Usage
+        self, node: Backend, committer: Committer, locks: LockTable, identifiers: IdentifierAllocator, usage: Usage
     ) -> None:
         self._node = node
         self._committer = committer
@@ -438,11 +436,10 @@ class IndexBuilds:
                 yield UNAVAILABLE_SECONDS
 
     def _transaction(self) -> Transaction:
-        node = self._node
-        view, row_locks = node.view, self._locks.table_for(Requester())
-        return Transaction(
-            view.store, view.snapshot, node.next_transaction_id, is_read_committed=True, lock_manager=row_locks
-        )
+        view, next_id = self._node.view, self._node.next_transaction_id
+        transaction = Transaction(view.store, view.snapshot, next_id, is_read_committed=True, lock_manager=self._locks)
+        transaction.remote_requests = RemoteRequests(guards_all=True)  # Its index entries must fail no writer.
+        return transaction
 
     def _release_transaction(self, work: _Work) -> None:
         if work.transaction is not None:
@@ -450,7 +447,7 @@ class IndexBuilds:
             work.transaction = None
 
     def _wait(self, busy: LockConflict, work: _Work) -> Steps:
-        """Wait for a lock that another transaction of this region holds.
+        """Wait for a lock that another transaction holds.
 
         The batch releases its own locks first, so that it blocks no other transaction while it waits.
         """
@@ -475,7 +472,7 @@ class IndexBuilds:
         row_locks = _locks_of(transaction)
         row_locks.release(transaction)
         waiter = row_locks.wait(busy, transaction, lambda: None)
-        yield QUEUED_SECONDS
+        yield QUEUED_SECONDS + QUEUED_ROUND_TRIPS * row_locks.round_trip_seconds
         if not waiter.is_granted:
             row_locks.cancel_wait(waiter)
             self._release_transaction(work)

@@ -134,11 +134,9 @@ class PlannedStatement:
         statistics_version: The `Statistics.version` with which it was planned.
         source: For the warm-up, a client's text and its declared parameter types, or None if its literals were lifted.
         skips: Regular executions left before the next optimistic attempt; None if the statement is never eligible.
-        lease_skips: Executions left before it is again tried inline under lock leases (`Runner.write_inline`).
-        footprint: The result of `find_footprint`, or None before the first call.
     """
 
-    lease_skips = scope = statistics_version = 0
+    scope = statistics_version = 0
     columnar: ColumnarPlan | None = None
     dependencies: CatalogDependencies | None = None
     variants: Variants | None = None

@@ -18,6 +18,8 @@ from typing import TYPE_CHECKING
 from frontend.builtin.extensions import VECTOR_METHODS
 from frontend.errors import SqlError
 from frontend.evaluation.ddl_report import DdlReport
+from frontend.locks.modes import DDL_SHARE
+from frontend.locks.table import QUEUED_ROUND_TRIPS, LockConflict
 from frontend.offload.tasks import Signal
 from frontend.session.commands.ddl import SessionEnvironment, execute_ddl, require_alone
 from frontend.session.commands.event_triggers import EventTriggers
@@ -26,8 +28,6 @@ from frontend.sql.ddl.maintenance.reindex_cluster import index_of_step
 from frontend.sql.ddl.table_parts.index_jobs import defer
 from frontend.sql.ddl.table_parts.table_rewrite import table_bytes
 from frontend.sql.parser import ast
-from frontend.transaction.lock_modes import DDL_SHARE
-from frontend.transaction.locks import LockConflict
 from storage.catalog.objects import Index, Table
 
 if TYPE_CHECKING:
@@ -38,8 +38,6 @@ if TYPE_CHECKING:
 QUEUED_SECONDS = 0.05
 """How long the DDL stays queued for the table lock per attempt. New writers wait behind it for this long."""
 
-QUEUED_ROUND_TRIPS = 6
-"""How many round trips between regions are added to that."""
 
 INDEX_ROOM_FACTOR = 4
 """The room for building an index in one transaction, in sizes of its table. The sort needs a copy of the entries."""
@@ -167,12 +165,9 @@ def _lock_table_with_backoff(client: Client, node: Concurrent) -> Generator[Sign
         return
     transaction, lock_wait = client.block.current(), client.lock_wait
     row_locks, pause = transaction.lock_manager, QUEUED_SECONDS
-    began = client.connection.loop.time()
     if row_locks is None or not has_writers(transaction, oid):
         return
-    queued_seconds = QUEUED_SECONDS
-    if row_locks.spans_regions:  # That check took a round trip, and so do each writer's COMMIT and the grant.
-        queued_seconds += QUEUED_ROUND_TRIPS * (client.connection.loop.time() - began)
+    queued_seconds = QUEUED_SECONDS + QUEUED_ROUND_TRIPS * row_locks.round_trip_seconds
     lock_wait.begin("relation")
     is_granted = False
     try:

@@ -24,6 +24,7 @@ from frontend.access.privileges import object_kind
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.large_values import SMALL_BYTES_MAX, UNISOLATED_BYTES_MAX, VALUE_BYTES_MAX, value_bytes
 from frontend.evaluation.safepoints import STATEMENT_METHODS, SUSPENDABLE
+from frontend.locks.table import LockConflict
 from frontend.offload.offloadable import run_offloadable
 from frontend.offload.tasks import COPY_WAIT, TICK, Signal
 from frontend.services.plans.plan_cache import NO_ARGUMENTS
@@ -61,7 +62,6 @@ from frontend.sql.plan.logical import (
     Values,
 )
 from frontend.transaction.commit_errors import OC001
-from frontend.transaction.locks import LockConflict
 from frontend.transaction.write_only_buffer import WriteOnlyBuffer
 from frontend.types import oids
 from frontend.types.casts import typmod_cast
@@ -440,7 +440,7 @@ class _Inserter:
         if self._prefetching is not None and not self._has_markers(rows):
             yield from self._with_lock_wait(partial(self._store_prefetching, *self._prefetching, rows, decoder, start))
             return
-        # With remote locks, this makes one request to the lock manager for all rows.
+        # In a cluster, this asks the other nodes once for the locks of all rows.
         if self._client.block.current().has_remote_locks or self._events is not None:
             yield from self._with_lock_wait(partial(self._store_all, rows, decoder, start))
             return

@@ -257,14 +257,14 @@ def _show(client: Client, node: ast.Show, arguments: Arguments) -> CommandResult
     return CommandResult("SHOW", (text_column(name),), [(value,)])
 
 
-def _discard(client: Client, node: ast.Discard, arguments: Arguments) -> Steps:
+def _discard(client: Client, node: ast.Discard, arguments: Arguments) -> CommandResult:
     if node.target == "all":
         transactions.require_outside_block(client, "DISCARD ALL")
         client.portals.close_all()
         identity.set_session_role(client.context, None, local=False)
         client.settings.reset_all()
         client.inbox.change("", listens=False)
-        yield from client.locks.unlock_all()
+        client.locks.unlock_all()
         client.statements.by_name.clear()
         client.context.sequences.discard()
         _drop_temporary(client)

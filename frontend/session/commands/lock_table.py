@@ -1,9 +1,8 @@
 """LOCK TABLE, and its effect on other sessions until the transaction ends.
 
-The modes conflict with each other, with DDL and with writers (`frontend.transaction.lock_modes`). Readers take no
-locks, and see previously committed data. Above READ COMMITTED, the lock reaches only this region, so of it and another
-region's write or DDL the second to commit fails (`frontend.transaction.schema_checks`). From SHARE UPDATE EXCLUSIVE on,
-requests therefore also queue like advisory locks (`frontend.session.state.advisory_locks`), which reach all regions.
+The modes conflict with each other, with DDL and with writers (`frontend.locks.modes`). Readers take no
+locks, and see previously committed data. The lock reaches all regions at every isolation level. An optimistic writer in
+another region does not see it, so of the two the second to commit fails (`frontend.transaction.schema_checks`).
 """
 
 from __future__ import annotations
@@ -12,11 +11,10 @@ from collections.abc import Callable, Generator, Sequence
 from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError
+from frontend.locks.modes import ACCESS_SHARE, DDL_SHARE, MODE_OF_KEYWORDS, ROW_SHARE
 from frontend.offload.tasks import TICK, Signal
 from frontend.session.state import table_locks
 from frontend.sql.plan.required_privileges import has_option
-from frontend.sql.system_catalog.relations import CLASS_OID
-from frontend.transaction.lock_modes import ACCESS_SHARE, BLOCKS_ALL_DDL, DDL_SHARE, MODE_OF_KEYWORDS, ROW_SHARE, SHARE
 from frontend.transaction.transaction import Transaction
 from storage.catalog.objects import Table, View, is_temporary
 
@@ -90,10 +88,6 @@ def lock_tables(
         table_locks.take_locks(block, current(), mode, is_ddl=False, waits=waits)
 
     yield from client.runner.execute(take)
-    for table in current() if mode in BLOCKS_ALL_DDL else ():
-        key = CLASS_OID, table.oid, 0
-        if not (yield from client.locks.take(key, is_shared=mode == SHARE, in_transaction=True, waits=waits)):
-            raise table_locks.not_available(table.name)
     # Advance the snapshot, so that this transaction sees what the previous lock holder committed.
     if is_first:
         block.reset_snapshot()

@@ -43,7 +43,7 @@ def stream(
             description = b""
         if held is not None:
             return held.add(encode, rows)
-        if planned.writes or transaction.has_remote_locks:  # a refused lock must not repeat these rows
+        if planned.writes or transaction.remote_requests is not None:  # a refused lock must not repeat these rows
             transaction.results_sent = True
         return replies.send_rows(encode, rows)
 

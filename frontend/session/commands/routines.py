@@ -34,6 +34,7 @@ from frontend.builtin.lookup import is_redefined
 from frontend.errors import Interrupted, SqlError, unsupported
 from frontend.evaluation.routines import CallSite
 from frontend.evaluation.safepoints import ROUTINE_STEPS
+from frontend.locks.table import LockConflict, MustRetry, WritesTooMuch
 from frontend.offload.tasks import TICK, WRITABLE, Signal, client_error
 from frontend.services.plans.plan_cache import NO_ARGUMENTS, Arguments, PlannedStatement, result_class, text_bytes
 from frontend.session.commands.audit import note_error
@@ -58,7 +59,6 @@ from frontend.sql.plan.snapshot_privileges import require_definer, spans_migrati
 from frontend.sql.routines.results import ALL, ON_DEMAND, ONE_BY_ONE, WITHOUT_QUERIES, Nesting, Result
 from frontend.sql.routines.stack import add_stack
 from frontend.transaction.lock_requests import confirm_locks, reject_outdated_violation
-from frontend.transaction.locks import LockConflict, MustRetry, WritesTooMuch
 from frontend.types import oids
 from journal.errors import StatementFailed
 from journal.event import LockStrength
@@ -700,7 +700,7 @@ class SessionRoutines:
 
         rows, count = self._rows_of(planned, state, rows_max)
         # The routine's next statement must not act on writes whose locks may still be refused.
-        if writes and transaction.has_remote_locks:
+        if writes and transaction.remote_requests is not None:
             confirm_locks(transaction)
         self.context.known_scope = 0  # The statement may have changed the role or the search path.
         return Result(rows, count if planned.tag == "SELECT" else state.processed, planned.record)

@@ -30,6 +30,7 @@ from typing import TYPE_CHECKING, Any
 from frontend.errors import SqlError
 from frontend.evaluation.large_values import ValueTooLarge
 from frontend.evaluation.safepoints import INLINE_ENTRY_POINTS, INLINE_EXECUTORS, SUSPENDABLE, WITH_FALLBACK
+from frontend.locks.table import LockConflict, MustRetry
 from frontend.offload.interruptible import offloaded_to
 from frontend.offload.offloadable import TEXT_HERE_MAX
 from frontend.offload.tasks import Signal
@@ -65,7 +66,6 @@ from frontend.sql.parser import ast
 from frontend.sql.parser.ast import is_transaction_exit
 from frontend.sql.parser.fingerprint import fingerprint
 from frontend.sql.parser.nonstandard_strings import to_standard
-from frontend.transaction.locks import LockConflict, MustRetry
 from frontend.wire.client_encoding import CLIENT_ONLY
 from frontend.wire.codec import messages
 from storage.waiting import Pending, WouldBlock, wait
@@ -350,7 +350,6 @@ class Session(Client):
         transaction = self.block.transaction
         return not (
             transaction is None
-            or transaction.has_remote_locks
             or transaction.results_sent
             or self.block.participants.are_enlisted  # `Runner.execute` tells them which attempt was the last.
         )
@@ -676,7 +675,7 @@ class Session(Client):
         if portal and portal in self.portals.by_name:
             raise SqlError("42P03", f'cursor "{portal}" already exists')
         if self.block.must_plan_again and isinstance(prepared.node, PLANNABLE):
-            self._advance_for_bind()
+            self.block.advance_snapshot()
         if isinstance(prepared.node, ast.AsOfQuery):
             self._begin_message()
             self.tasks.start(
@@ -691,9 +690,6 @@ class Session(Client):
                 pass  # The check of a parameter's domain must yield or wait.
         open_portal = partial(self._open_portal, prepared, portal, parameter_formats, parameters, result_formats)
         self.tasks.start(self._in_slices(open_portal, prepared))
-
-    def _advance_for_bind(self) -> None:
-        self.block.advance_snapshot()
 
     def _bind_as_of(
         self,

@@ -7,9 +7,8 @@ from typing import TYPE_CHECKING
 from frontend.errors import SqlError
 from frontend.session.commands.audit import note_login
 from frontend.session.protocol.handlers import Session
-from frontend.session.protocol.replay import ReplayingSession
 from frontend.session.protocol.replication import ReplicationSession
-from frontend.session.protocol.tracing import TracedReplayingSession, TracedSession
+from frontend.session.protocol.tracing import TracedSession
 from frontend.session.state import identity
 from frontend.session.state.client import clients_of
 
@@ -21,10 +20,7 @@ if TYPE_CHECKING:
 
 def session_class(services: Services) -> type[Session]:
     """Return the class of this node's ordinary sessions."""
-    replays = services.backend.is_multi_region() and not services.options.profile.is_strict
-    if services.export_trace is not None:
-        return TracedReplayingSession if replays else TracedSession
-    return ReplayingSession if replays else Session
+    return Session if services.export_trace is None else TracedSession
 
 
 def open_session(services: Services, connection: Connection) -> session_contract.Session:

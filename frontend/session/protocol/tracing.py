@@ -17,7 +17,6 @@ from frontend.errors import SqlError
 from frontend.offload.tasks import TaskRunner
 from frontend.services.statement_traces import StatementTrace
 from frontend.session.protocol.handlers import Session
-from frontend.session.protocol.replay import ReplayingSession
 from frontend.session.state.commit import Done, SessionCommit
 from frontend.session.state.lock_wait import LockWait
 from frontend.sql.parser.redaction import TEXT_CHARACTERS_MAX
@@ -175,7 +174,3 @@ class TracedSession(Session):
         """End the trace of a statement that was still running."""
         super().connection_lost()
         self._end_trace("08006")
-
-
-class TracedReplayingSession(TracedSession, ReplayingSession):
-    """The traced session of a cluster with several regions."""

@@ -8,36 +8,34 @@ actually released stays released, because another session may hold it by now, bu
 lock that an earlier attempt acquired is no longer counted, but stays reserved until the statement ends, because the
 next attempt will probably acquire it again.
 
-A lock can be held at both levels, and is released when both counts reach zero. The wait queues that sessions share are
-in `frontend.services.locks.advisory_locks`.
+A lock can be held at both levels, and is released when both counts reach zero. The session, not its transaction, owns
+it in the node's lock table (`frontend.locks.table`).
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
 from functools import partial
-from itertools import filterfalse
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from frontend.errors import SqlError
-from frontend.evaluation.system_information import AdvisoryKey, LockRow, Steps
-from frontend.offload.tasks import Wakeup
-from frontend.services.locks.advisory_locks import AdvisoryLockRequest, LockKey
+from frontend.evaluation.system_information import AdvisoryKey, Steps
+from frontend.locks.modes import EXCLUSIVE, SHARE
+from frontend.locks.table import FIRST_ADVISORY_KEY, LockConflict, LockKey, RemoteRequests, Waiter
+from frontend.transaction.commit_errors import refusal
 from frontend.transaction.lock_requests import confirm_locks
+from frontend.transaction.region_waits import LOCK
 
 if TYPE_CHECKING:
-    from frontend.offload.tasks import TaskRunner
-    from frontend.services.locks.advisory_locks import AdvisoryLocks, Done
+    from frontend.locks.takeovers import Holding, Takeovers
     from frontend.services.node_state import Services
-    from frontend.session.state.lock_wait import LockWait
+    from frontend.session.state.retry import StatementRetry
     from frontend.session.state.slots import SessionSlots
     from frontend.session.state.transaction_block import TransactionBlock
-    from journal.event import Verdict
+    from frontend.stream.slots import Done
 
 LOCKS_MAX = 10_000
 """Maximum number of advisory locks per session."""
-POLL_SECONDS = 1.0
-"""Interval at which a waiting session rechecks the queue if it has not been woken."""
-
 
 _Name = tuple[AdvisoryKey, bool]
 """The lock key, and whether the lock is shared."""
@@ -47,35 +45,40 @@ class _Held:
     """An advisory lock that the session holds.
 
     Attributes:
+        key, mode: Those in the lock table.
+        holding: Its record for takeovers by other nodes, or None on a single process.
         session_count, transaction_count: Number of acquisitions at each level that have not been released.
     """
 
-    __slots__ = ("name", "session_count", "ticket", "transaction_count")
+    __slots__ = ("holding", "key", "mode", "name", "session_count", "transaction_count")
 
-    def __init__(self, name: _Name, ticket: AdvisoryLockRequest) -> None:
+    def __init__(self, name: _Name, key: int, mode: int) -> None:
         self.name = name
-        self.ticket = ticket
+        self.key = key
+        self.mode = mode
+        self.holding: Holding | None = None
         self.session_count = 0
         self.transaction_count = 0
 
 
 class SessionLocks:
-    """The advisory locks of one session."""
+    """The advisory locks of one session. It is their `frontend.locks.table.LockOwner`."""
+
+    survives_errors, txid = True, 0
+    writes: Mapping[bytes, tuple[bytes, int]] = {}
+    locks: Mapping[bytes, int] = {}
 
     def __init__(
-        self,
-        services: Services,
-        session: SessionSlots,
-        lock_wait: LockWait,
-        block: TransactionBlock,
-        tasks: TaskRunner,
+        self, services: Services, session: SessionSlots, retry: StatementRetry, block: TransactionBlock
     ) -> None:
-        self._locks = services.locks
-        self._row_locks = services.row_locks
+        self.locked_keys: list[LockKey] = []
+        self.waiter: Waiter | None = None
+        self.remote_requests: RemoteRequests | None = None
+        self._table = services.row_locks
+        self._takeovers = services.takeovers
         self._session = session
-        self._lock_wait = lock_wait
+        self._retry = retry
         self._block = block
-        self._tasks = tasks
         self._held: dict[_Name, _Held] = {}
         self._taken: list[_Held] = []  # transaction-level locks, in order of acquisition
         self._released: dict[_Name, int] = {}  # release counts from earlier attempts of the current statement
@@ -87,6 +90,11 @@ class SessionLocks:
     def has_any(self) -> bool:
         """Check whether the session holds an advisory lock."""
         return bool(self._held)
+
+    def timed_for_regions(self, wake: Callable[[], object]) -> Callable[[], object]:
+        """Begin a wait for another region, and return a function that ends it and calls `wake`."""
+        waits = self._block.meter.region_waits
+        return wake if waits is None else waits.timed(LOCK, wake)
 
     # ── acquiring ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -104,12 +112,10 @@ class SessionLocks:
                 raise SqlError("53200", "out of shared memory", hint=f"A session can have {LOCKS_MAX} advisory locks.")
             if self._block.transaction is not None:
                 confirm_locks(self._block.transaction)  # taking the locks out of order could cause a deadlock
-            ticket = self._locks.ticket(
-                LockKey(self._session.database, *key), self._session.process_id, is_shared=is_shared
-            )
-            if not (yield from self._enter(ticket, waits=waits)):
+            held = _Held(name, advisory_key(self._session.database, key), SHARE if is_shared else EXCLUSIVE)
+            if not (yield from self._acquire(held, waits=waits)):
                 return False
-            held = self._held[name] = _Held(name, ticket)
+            self._held[name] = held
         if in_transaction:
             held.transaction_count += 1
             self._taken.append(held)
@@ -119,64 +125,43 @@ class SessionLocks:
         self._block.enlist_participants()
         return True
 
-    def _enter(self, ticket: AdvisoryLockRequest, *, waits: bool) -> Steps[bool]:
-        """Add the ticket to the lock's queue, and return whether the lock was granted."""
-        locks = self._locks
-        if not waits and locks.would_wait(ticket):
-            yield from self._session.wait_for_verdict(partial(locks.learn_releases, ticket))
-            if locks.would_wait(ticket):
-                return False
-        ticket.on_lost = partial(self._session.connection.loop.call_soon, self._lost)
-        leave = partial(locks.leave, ticket, _ignore)
-        yield from self._session.wait_for_verdict(partial(locks.enter, ticket), leave)
+    def _acquire(self, held: _Held, *, waits: bool) -> Steps[bool]:
+        """Take a lock in the lock table, and return whether it was granted."""
+        lock_count = len(self.locked_keys)
         try:
-            if waits:
-                self._check_deadlock(ticket)
-            elif locks.would_wait(ticket):  # another session got into the queue first
-                leave()
-                return False
-            yield from self._wait_until_granted(ticket)
+            if not self._table.take_nowait(held.key, self, held.mode):
+                if not waits:
+                    return False
+                yield from self._wait(held)
+            if self._takeovers is not None:
+                held.holding = self._takeovers.add(held.key, held.mode, self._schedule_termination)
+                if self._takeovers.is_needed:
+                    yield from self._session.wait_for_verdict(partial(self._take_over, self._takeovers, held))
         except BaseException:
-            leave()
+            if len(self.locked_keys) > lock_count:  # The grant has come together with the interruption.
+                self._release(held)
             raise
         return True
 
-    def _wait_until_granted(self, ticket: AdvisoryLockRequest) -> Steps[None]:
-        """Wait until no conflicting ticket precedes `ticket` in the queue."""
-        locks = self._locks
-        if not locks.queues().blockers(ticket):
-            return
-        lock_wait = self._lock_wait
-        wakeup, is_granted = Wakeup(self._tasks), False
-        ticket.on_granted = partial(self._session.connection.loop.call_soon, wakeup)
-        self._row_locks.waits_count += 1
-        lock_wait.begin("advisory" if ticket.key.objsubid else "relation")
+    def _wait(self, held: _Held) -> Steps[None]:
         try:
-            while locks.queues().blockers(ticket):
-                yield from wakeup.sleep(min(lock_wait.pause(), POLL_SECONDS))
-            is_granted = True
-        finally:
-            lock_wait.end(is_granted=is_granted)
+            yield from cast("Steps[None]", self._retry.wait(LockConflict(held.key, held.mode), self))
+        except SqlError as error:
+            if error.sqlstate == "40P01":
+                mode = "ShareLock" if held.mode == SHARE else "ExclusiveLock"
+                lock = ",".join(map(str, advisory_fields(held.key)))
+                error.detail = f"Process {self._session.process_id} waits for {mode} on advisory lock [{lock}]."
+            raise
 
-    def _check_deadlock(self, ticket: AdvisoryLockRequest) -> None:
-        """Raise 40P01 if waiting for `ticket` would close a cycle of advisory lock waits."""
-        queues = self._locks.queues()
-        if not self._held or not queues.blockers(ticket):
-            return
-        circle = queues.deadlock_cycle(ticket)
-        if circle:
-            following = [*circle[1:], ticket]
-            detail = [
-                f"Process {each.process_id} waits for {_mode(each)} on advisory lock [{','.join(map(str, each.key))}]; "
-                f"blocked by process {other.process_id}."
-                for each, other in zip(circle, following, strict=True)
-            ]
-            self._row_locks.deadlocks[self._session.database] += 1
-            raise SqlError("40P01", "deadlock detected", detail="\n".join(detail))
+    def _take_over(self, takeovers: Takeovers, held: _Held, done: Done) -> None:
+        assert held.holding is not None
+        takeovers.take_over(
+            held.holding, held.key, held.mode, lambda verdict: done(verdict if verdict.committed else refusal(verdict))
+        )
 
     # ── releasing ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def unlock(self, key: AdvisoryKey, *, is_shared: bool) -> Steps[bool]:
+    def unlock(self, key: AdvisoryKey, *, is_shared: bool) -> bool:
         """Release one session-level acquisition of a lock. Return False if the session has none."""
         name = key, is_shared
         held = self._held.get(name)
@@ -188,37 +173,22 @@ class SessionLocks:
             return True
         self._remember(name)
         held.session_count -= 1
-        if not held.transaction_count and not held.session_count:
-            yield from self._leave([held])
+        self._drop_unused(held)
         return True
 
-    def unlock_all(self) -> Steps[None]:
+    def unlock_all(self) -> None:
         """Release all session-level acquisitions."""
         for name in {*self._held, *self._released}:
             self._remember(name)
         self._released.clear()
-        for held in self._held.values():
+        for held in list(self._held.values()):
             held.session_count = 0
-        yield from self._leave([held for held in self._held.values() if not held.transaction_count])
+            self._drop_unused(held)
 
-    def _leave(self, several: list[_Held]) -> Steps[None]:
-        """Remove the locks from their queues, and wait until the release is visible to other sessions."""
-        if not several:
-            return
-        left = len(several)
-
-        def one_left(done: Done, result: SqlError | Verdict) -> None:
-            nonlocal left
-            left -= 1
-            if not left:
-                done(result)
-
-        def begin(done: Done) -> None:
-            for held in several:
-                del self._held[held.name]
-                self._locks.leave(held.ticket, partial(one_left, done))
-
-        yield from self._session.wait_for_verdict(begin)
+    def _release(self, held: _Held) -> None:
+        if self._takeovers is not None and held.holding is not None:
+            self._takeovers.remove(held.holding)
+        self._table.release_advisory(held.key, self, held.mode)
 
     def close(self) -> None:
         """Release all of the session's advisory locks, because its connection has closed.
@@ -236,7 +206,10 @@ class SessionLocks:
     def _end(self) -> None:
         held, self._held, self._taken = self._held, {}, []
         for each in held.values():
-            self._locks.leave(each.ticket, _ignore)
+            self._release(each)
+
+    def _schedule_termination(self) -> None:
+        self._session.connection.loop.call_soon(self._lost)
 
     def _lost(self) -> None:
         """Terminate the connection because its locks were lost and can be granted to other sessions."""
@@ -244,10 +217,7 @@ class SessionLocks:
             SqlError(
                 "57P01",
                 "terminating connection because its advisory locks were lost",
-                detail=(
-                    "This node lost contact with a quorum of the cluster for too long, so its locks can be granted to "
-                    "other sessions."
-                ),
+                detail="This node was out of reach for too long, so its locks can be granted to other sessions.",
                 severity="FATAL",
             )
         )
@@ -289,7 +259,7 @@ class SessionLocks:
         return len(self._taken)
 
     def rollback_to(self, mark: int) -> None:
-        """Release the transaction-level locks acquired since `mark`, without waiting for the journal."""
+        """Release the transaction-level locks acquired since `mark`."""
         undone, self._taken[mark:] = self._taken[mark:], []
         for held in undone:
             held.transaction_count -= 1
@@ -298,14 +268,14 @@ class SessionLocks:
     def _drop_unused(self, held: _Held) -> None:
         if not held.transaction_count and not held.session_count and self._held.get(held.name) is held:
             del self._held[held.name]
-            self._locks.leave(held.ticket, _ignore)
+            self._release(held)
 
     def proposing(self) -> None:
-        """Make the commit depend on the session's journaled locks, so that it fails if one was lost."""
+        """Make the commit depend on the session's locks, so that it fails if one was lost."""
         transaction = self._block.transaction
         assert transaction is not None
-        tickets = [held.ticket for held in self._held.values()]
-        transaction.depend(tuple([(ticket.number, ticket.version) for ticket in tickets if ticket.version]))
+        holdings = [held.holding for held in self._held.values() if held.holding is not None]
+        transaction.dependencies.update({each.identifier: each.version for each in holdings})
 
     def ended(self, *, committed: bool) -> None:
         """Release the transaction-level locks, or all locks if the session has been closed."""
@@ -314,41 +284,16 @@ class SessionLocks:
             return
         self.rollback_to(0)
         self.end_statement()
-        if any(held.ticket.version for held in self._held.values()):
+        if self._held and self._takeovers is not None:
             self._block.participants.are_enlisted = True  # the next commit depends on these locks too
 
 
-def _mode(ticket: AdvisoryLockRequest) -> str:
-    return "ShareLock" if ticket.is_shared else "ExclusiveLock"
+def advisory_key(database: int, key: AdvisoryKey) -> int:
+    """Return the key of an advisory lock in the lock table."""
+    classid, objid, objsubid = key
+    return FIRST_ADVISORY_KEY | database << 72 | classid << 40 | objid << 8 | objsubid
 
 
-def _ignore(result: SqlError | Verdict) -> None:
-    """Discard the result of a lock release that the session does not wait for."""
-
-
-def lock_rows(locks: AdvisoryLocks) -> list[LockRow]:
-    """Return the pg_locks rows of all granted and awaited locks in the advisory lock queues."""
-    queues = locks.queues()
-    rows = []
-    for ticket in filterfalse(locks.is_released, queues):
-        is_granted = not queues.blockers(ticket)
-        waits_since = None if is_granted else ticket.entered_us
-        key = ticket.key
-        if not key.objsubid:  # LOCK TABLE
-            lock = "relation", key.database, None, None, None, ticket.process_id, "ShareUpdateExclusiveLock"
-            rows.append(LockRow(*lock, is_granted, waits_since, relation=key.objid))
-            continue
-        rows.append(
-            LockRow(
-                "advisory",
-                key.database,
-                key.classid,
-                key.objid,
-                key.objsubid,
-                ticket.process_id,
-                _mode(ticket),
-                is_granted,
-                waits_since,
-            )
-        )
-    return rows
+def advisory_fields(key: int) -> tuple[int, int, int, int]:
+    """Return the database, classid, objid and objsubid that pg_locks shows for a result of `advisory_key`."""
+    return key >> 72 & 0xFFFFFFFF, key >> 40 & 0xFFFFFFFF, key >> 8 & 0xFFFFFFFF, key & 0xFF

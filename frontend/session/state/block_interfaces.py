@@ -8,7 +8,6 @@ from typing import Any, Protocol
 from frontend.evaluation.context import Context
 from frontend.session.state.block_state import Event, State
 from frontend.sql.ddl.draft import CatalogDraft, DraftMark
-from frontend.transaction.cross_region_locks import CrossRegionLocks
 from frontend.transaction.guarded_store import GuardedStore
 from frontend.transaction.temporary import TemporaryObjects
 from frontend.transaction.transaction import Transaction
@@ -56,7 +55,6 @@ class Block(Protocol):
     state: State
     transaction: Transaction | None
     snapshot_catalog: Catalog
-    cross_region_locks: CrossRegionLocks | None
     draft: CatalogDraft | None
     temporary: TemporaryObjects | None
     newest: CurrentCatalog

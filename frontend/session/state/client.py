@@ -37,7 +37,6 @@ from frontend.settings.settings import Settings
 from frontend.sql.executor.temporary_files import TemporaryFiles
 from frontend.transaction.meter import Meter
 from frontend.transaction.region_waits import RegionWaits
-from frontend.transaction.remote_locks import Requester
 
 if TYPE_CHECKING:
     from frontend.services.node_state import Services
@@ -65,7 +64,6 @@ class Client:
         "started_us", "state_changed_us", "statements", "tasks", "throttle", "timer", "view", "workers",
     )  # fmt: skip
 
-    runner_class = Runner
     tasks_class = TaskRunner
     lock_wait_class = LockWait
 
@@ -79,8 +77,7 @@ class Client:
         if services.backend.is_multi_region():
             self.meter.region_waits = RegionWaits(services.region_wait_seconds, lambda: connection.batches)
         self.tasks = self.tasks_class(connection, self.meter)
-        requester = Requester(connection.startup.process_id, login.database, self.tasks)
-        self.block = TransactionBlock(self, services, self.settings, self.meter, requester)
+        self.block = TransactionBlock(self, services, self.settings, self.meter, login.database)
         sequences = services.sequences.session(self.tasks)
         self.context = SessionContext(
             connection, services, self.settings, self.block, sequences, login.role, self.tasks.hold_back
@@ -94,7 +91,7 @@ class Client:
         self.context.sequences.lock = partial(self.context.sequence_functions.lock_for_use, self.tasks, retry.wait)
         self.context.sequences.marks = self.context.sequence_functions
         self.throttle = Throttle(services, self.context, partial(clients_of, services))
-        self.runner = self.runner_class(self, self.block, self.context, self.limits, retry, self.throttle)
+        self.runner = Runner(self, self.block, self.context, self.limits, retry, self.throttle)
         registry = services.transactions  # A process that has just started may not have polled yet.
         is_tracked = registry.tracked_since(login.database, self.view.snapshot) > 0
         self.runner.set_tracking(is_tracked or login.database in registry.tracking_polls)
@@ -103,7 +100,7 @@ class Client:
         self.portals.of_others = self._portals_of_others
         self.inbox = SessionInbox(services.notifications, login.database, connection, self.block)
         self.slots = SessionSlots(services, connection, self.context, self.tasks)
-        self.locks = SessionLocks(services, self.slots, self.lock_wait, self.block, self.tasks)
+        self.locks = SessionLocks(services, self.slots, retry, self.block)
         self.sender: WalSender | None = None
         self.copy_input: CopyInput | None = None
         self.timer: Timer | None = None

@@ -9,7 +9,7 @@ Hot path: `start` and `_decided`. Only a callback waits for the verdict.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import partial
 from random import random
 from time import monotonic
@@ -18,15 +18,15 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from frontend.errors import SqlError
+from frontend.locks.table import NEW_KINDS, LockConflict
 from frontend.services.transaction_registry import Registration
 from frontend.session.state.clock import postgres_now
 from frontend.settings.read_only import refused
 from frontend.settings.settings import COMMIT_FAILURE_SHARE
 from frontend.sql.ddl.stored.attributes import with_current_fields
-from frontend.transaction.commit_errors import OC000, refusal, resolve_conflict_key, verdict_error
+from frontend.transaction.commit_errors import OC000, late_duplicate, refusal, resolve_conflict_key, verdict_error
 from frontend.transaction.conflict_log import Conflict
 from frontend.transaction.lock_requests import lock_for_commit
-from frontend.transaction.locks import LockConflict, MustRetry
 from frontend.transaction.messages import put_sequence_marks
 from frontend.transaction.temporary import TemporaryObjects
 from frontend.transaction.transaction import Transaction
@@ -236,36 +236,38 @@ class SessionCommit:
 
     def _lock_for_commit(self, transaction: Transaction) -> bool:
         """Lock the rows of an optimistic transaction, and return whether that needs an answer of another node."""
+        self.blocked_by = None
         try:
             lock_for_commit(transaction)
-        except MustRetry:
-            return True
         except LockConflict as busy:
             if self._may_have_lost_to_job(transaction, _verdict_of(busy)):
+                self.blocked_by = LockConflict(busy.key, busy.strength)
                 return True  # Only a verdict leads to a retry.
             raise self.error_for(_verdict_of(busy)) from None
-        return transaction.lock_manager is not None and transaction.lock_manager.is_remote
+        return transaction.remote_requests is not None
 
     def _propose_when_confirmed(self, transaction: Transaction) -> None:
-        def resume(_: None = None, failure: BaseException | None = None) -> None:
+        busy, self.blocked_by = self.blocked_by, None
+
+        def resume() -> None:
             try:
-                if failure is not None:
-                    raise failure
                 for _ in steps:
-                    return  # until the lock manager answers
+                    return  # until the other nodes answer
                 self._services.committer.propose(transaction, self._provenance, self._metadata, self._decided)
-            except LockConflict as busy:
-                asyncio.get_running_loop().call_soon(self._decided, _verdict_of(busy), busy)  # not within `start`
+            except LockConflict as refused:
+                asyncio.get_running_loop().call_soon(self._decided, _verdict_of(refused), refused)  # not within `start`
             except Exception as error:
                 self._rejected(None, error)
 
-        assert transaction.lock_manager is not None
+        def confirming() -> Iterator[None]:
+            assert transaction.lock_manager is not None
+            if busy is not None:
+                raise busy
+            yield from transaction.lock_manager.confirming(transaction, resume)
+
         transaction.proposed = True  # the COMMIT goes on even if the client disconnects
-        steps = transaction.lock_manager.confirming(transaction, resume)
-        if transaction.lock_manager.is_remote:
-            resume()
-        else:
-            waiting.start(partial(lock_for_commit, transaction), resume)  # there it can wait for a recall
+        steps = confirming()
+        resume()
 
     def metadata(self) -> tuple[Provenance, bytes]:
         """Return the provenance and client metadata (`boreal.metadata`) for this session's proposals."""
@@ -345,8 +347,10 @@ class SessionCommit:
                 *seen, catalog.database_oid, relation, lost, isolation, txid, self._provenance, verdict.winner
             )
             services.committer.conflicts.note(conflict, verdict.key)
-            if block.cross_region_locks is not None and transaction is not None:
-                block.cross_region_locks.note_conflict(verdict.key)
+        if lost is not None and transaction is not None and _is_unguarded_insert(transaction, verdict.key):
+            return late_duplicate(lost, verdict.key, block.session.context) or verdict_error(
+                verdict, catalog, lost, block.session.context, txid
+            )
         return verdict_error(verdict, catalog, lost, block.session.context, txid)
 
     def abandon(self) -> None:
@@ -356,6 +360,13 @@ class SessionCommit:
     def _end_abandoned(self, error: SqlError | None) -> None:
         if error is not None:
             self._block.end(False)
+
+
+def _is_unguarded_insert(transaction: Transaction, key: bytes) -> bool:
+    """Check whether a READ COMMITTED transaction has inserted a key, and would have failed if it had existed."""
+    requests, written = transaction.remote_requests, transaction.writes.get(key)
+    is_arbiter = requests is not None and key in requests.arbiters
+    return transaction.is_read_committed and written is not None and written[1] in NEW_KINDS and not is_arbiter
 
 
 def _verdict_of(busy: LockConflict) -> Verdict:

@@ -17,6 +17,7 @@ from frontend.access.privileges import Principal
 from frontend.builtin.lookup import SearchPath, is_redefined, meaning_of
 from frontend.errors import SqlError
 from frontend.evaluation.strong_reads import SHARED_SECONDS
+from frontend.locks.table import MustRetry
 from frontend.session.state import identity
 from frontend.session.state.clock import postgres_now
 from frontend.session.state.notices import Notices, is_shown
@@ -38,7 +39,6 @@ from frontend.sql.plan.snapshot_privileges import newer_than_snapshot
 from frontend.sql.routines.stack import add_stack
 from frontend.sql.system_catalog.registry import SYSTEM_SCHEMAS
 from frontend.sql.system_catalog.text_search import configuration_setting
-from frontend.transaction.locks import MustRetry
 from frontend.transaction.schema_checks import DEPENDENCIES_MAX, check_id, name_checks
 from frontend.wire.codec import messages
 from journal.event import FIRST_ORDERED_ID

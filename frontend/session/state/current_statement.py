@@ -87,7 +87,7 @@ class CurrentStatement:
         block.restore_draft(self._draft_before)
 
     def restart_transaction(self) -> None:
-        """Restart a single-statement transaction after a conflict. In a single region, it keeps its locks.
+        """Restart a single-statement transaction after a conflict. It keeps its locks.
 
         The client must not have received any of the statement's results.
         """
@@ -96,8 +96,6 @@ class CurrentStatement:
         self._restore_session()
         self._constraints.pending.clear()
         self._participants.roll_back(None, runs_again=True)
-        if block.cross_region_locks is not None:
-            block.cross_region_locks.prepare_restart()
         block.restart()
 
     def remember_settings(self) -> None:

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any
 
 from frontend.errors import Interrupted, SqlError
 from frontend.evaluation.safepoints import SUSPENDABLE
+from frontend.locks.table import LockConflict, MustRetry
 from frontend.sql.compiler.foreign_keys import check_deferred, check_no_longer_deferred
 from frontend.transaction.lock_requests import confirm_locks, reject_outdated_violation
-from frontend.transaction.locks import LockConflict, MustRetry
 
 if TYPE_CHECKING:
     from frontend.session.state.block_interfaces import Block, Restorers

@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from time import perf_counter
 from typing import Any
 
-from frontend.transaction.locks import LockTable
+from frontend.locks.table import LockTable
 from frontend.transaction.transaction import Transaction
 from journal.pacing import OTHERS_SHARE
 from storage.local.write_spill import SpilledWrites, in_memory

@@ -76,13 +76,12 @@ class Replies:
         prefix: The messages to send before an error that replaces the reply.
         repeat: How to retry the implicit transaction, as long as it is a single statement whose reply has not been sent
             (see `frontend.session.protocol.handlers`).
-        takes_over: Gets the error of a COMMIT, and returns True if it will try again and reply itself.
         timer: The session's statement timer, which is stopped when a COMMIT is answered.
     """
 
     __slots__ = (
         "_connection", "_context", "_encoders", "_settings", "held_reply", "prefix", "repeat", "reply", "timer",
-        "takes_over", "worker_side",
+        "worker_side",
     )  # fmt: skip
 
     def __init__(self, connection: Connection, settings: Settings, context: Context) -> None:
@@ -95,7 +94,6 @@ class Replies:
         self.reply = b""
         self.prefix = b""
         self.repeat: Any = None
-        self.takes_over: Callable[[SqlError], bool] = lambda error: False
         self.timer: Timer | None = None
 
     # ── success and failure ────────────────────────────────────────────────────────────────────────────────────────
@@ -114,7 +112,7 @@ class Replies:
             if self.timer is not None:
                 self.timer.end()
             self._connection.answer(self.reply)
-        elif not self.takes_over(error):
+        else:
             self._connection.resume(error)
 
     def take_prefix(self) -> bytes:

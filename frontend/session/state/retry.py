@@ -11,10 +11,20 @@ from time import perf_counter
 from typing import TYPE_CHECKING, Literal
 
 from frontend.errors import SqlError
+from frontend.locks.modes import ROW_EXCLUSIVE, SHARE_ROW_EXCLUSIVE
+from frontend.locks.table import (
+    LOCKS_MAX,
+    UPDATE,
+    LockConflict,
+    LockKey,
+    MustRetry,
+    WritesTooMuch,
+    concurrent_update,
+)
 from frontend.offload.tasks import TICK, Signal
 from frontend.session.state.lock_release import LOCKS_PER_ITERATION
 from frontend.session.state.table_locks import has_missed_lock_holder
-from frontend.transaction.lock_modes import ROW_EXCLUSIVE, SHARE_ROW_EXCLUSIVE
+from frontend.transaction.commit_errors import LateDuplicate
 from frontend.transaction.lock_requests import (
     blocking_lock_for,
     check_relied_on,
@@ -24,24 +34,15 @@ from frontend.transaction.lock_requests import (
     release_entries_of,
     release_unneeded,
 )
-from frontend.transaction.locks import (
-    LOCKS_MAX,
-    UPDATE,
-    LockConflict,
-    LockKey,
-    MustRetry,
-    WritesTooMuch,
-    concurrent_update,
-)
 from journal.event import RELATION_BYTES
 from storage.catalog.objects import Table, is_temporary
 from storage.waiting import WouldBlock
 
 if TYPE_CHECKING:
+    from frontend.locks.table import LockOwner, LockTable
     from frontend.offload.tasks import TaskRunner
     from frontend.session.state.lock_wait import LockWait
     from frontend.session.state.transaction_block import TransactionBlock
-    from frontend.transaction.locks import LockTable
     from frontend.transaction.transaction import Transaction
     from frontend.wire.session_contract import Connection
 
@@ -57,7 +58,7 @@ LATE_RETRIES = 4
 LARGE_RETRIES = 3
 """The retry for which a statement with `LOCKS_MAX` row locks closes its tables to other writers.
 
-Row locks alone may never let it finish: they cover no new rows, and not all of them reach other regions.
+Row locks alone may never let it finish: they cover no new rows.
 """
 
 _FINAL_ERRORS = ("40", "5", "X")
@@ -65,18 +66,19 @@ _FINAL_ERRORS = ("40", "5", "X")
 
 
 def is_region_conflict(block: TransactionBlock, error: BaseException) -> bool:
-    """Check whether `error` says that another region has changed rows that a READ COMMITTED transaction has written.
+    """Check whether `error` says that another node has committed rows that a READ COMMITTED transaction has written.
 
-    PostgreSQL never raises such an error, so exception handlers in PL/pgSQL must not catch it.
+    PostgreSQL never raises such an error after the write, so exception handlers in PL/pgSQL must not catch it.
     """
-    return isinstance(error, SqlError) and error.sqlstate == "40001" and block.current().is_read_committed
+    is_conflict = isinstance(error, LateDuplicate) or (isinstance(error, SqlError) and error.sqlstate == "40001")
+    return is_conflict and block.current().is_read_committed
 
 
 class StatementRetry:
     """Prepares the next attempt of one session's statements."""
 
     __slots__ = (
-        "_block", "_connection", "_granted_relation", "_lock_wait", "_locks", "_previous_attempt", "_tasks",
+        "_block", "_connection", "_granted_relation", "_lock_wait", "_locks", "_tasks",
         "_retries", "_waited_for",
     )  # fmt: skip
 
@@ -90,7 +92,6 @@ class StatementRetry:
         self._connection = connection
         self._waited_for: list[LockKey] = []  # locks that the current statement has waited for
         self._granted_relation = 0  # the relation whose ROW EXCLUSIVE lock the statement's last wait granted, or 0
-        self._previous_attempt = 0.0, 0  # the deadline, which identifies its statement, and its number of locks
         self._retries: dict[str, tuple[float, int]] = {}  # by kind: what identifies the statement, and its count
 
     def _count_retry(self, kind: str, statement: float) -> int:
@@ -194,7 +195,9 @@ class StatementRetry:
         if transaction is None or (row_locks := transaction.lock_manager) is None:
             return False
         if not (
-            row_locks.is_remote or (transaction.takes_locks and transaction.buffer.has_written) or transaction.relied_on
+            transaction.remote_requests
+            or (transaction.takes_locks and transaction.buffer.has_written)
+            or transaction.relied_on
         ):
             return False
         try:
@@ -209,22 +212,12 @@ class StatementRetry:
             yield from self._undo_and_wait(conflict)
             return True
         self._granted_relation = 0
-        self._recall_if_starving(transaction, deadline)
         yield TICK
         block.statement.undo()
         yield from self.lock_tables(self.starving_tables())
         block.advance_snapshot()
         block.statement.begin()
         return True
-
-    def _recall_if_starving(self, transaction: Transaction, deadline: float) -> None:
-        """Recall a table's shared lease if a row has changed although the previous attempt had locked it."""
-        if (locks := self._block.cross_region_locks) is not None:
-            previous_deadline, lock_count = self._previous_attempt
-            self._previous_attempt = deadline, len(transaction.locked_keys)
-            verdict = self._block.predict_conflict() if previous_deadline == deadline else None
-            if verdict is not None and verdict.key in transaction.locked_keys[:lock_count]:
-                locks.note_conflict(verdict.key)
 
     def _has_conflict(self, transaction: Transaction, row_locks: LockTable) -> bool:
         """Check whether COMMIT would reject the writes. Raise `LockConflict` if rows or changed objects are locked."""
@@ -235,10 +228,9 @@ class StatementRetry:
         for oid in checks.without_ddl_lock(transaction.catalog_changes) if has_written and checks is not None else ():
             if oid in block.snapshot_catalog.objects and not is_temporary(oid):
                 row_locks.require(oid, transaction, UPDATE)
-        if row_locks.is_remote:
+        if (requests := transaction.remote_requests) is not None:
             row_locks.confirm(transaction)
-            if block.cross_region_locks is not None:
-                block.cross_region_locks.end_statement()
+            may_retry, requests.has_asked = may_retry and requests.has_asked, False
             if may_retry and block.must_plan_again and self._has_changed_relations(transaction):
                 return True
             if may_retry and transaction.snapshot != block.newest_snapshot and has_missed_lock_holder(block):
@@ -303,37 +295,35 @@ class StatementRetry:
         self._waited_for.append(conflict.key)
         return self.wait(conflict)
 
-    def wait(self, conflict: LockConflict) -> Generator[Signal, None, None]:
-        """Queue for a lock and wait until it is granted to the transaction.
+    def wait(self, conflict: LockConflict, owner: LockOwner | None = None) -> Generator[Signal, None, None]:
+        """Queue for a lock and wait until it is granted to the transaction, or to the `owner` of advisory locks.
 
         Raises:
             SqlError: 40P01 on deadlock; 55P03 after lock_timeout; any error that interrupts the statement.
         """
-        transaction, lock_wait = self._block.transaction, self._lock_wait
-        assert transaction is not None
-        row_locks = transaction.lock_manager
-        assert row_locks is not None
         if isinstance(conflict, MustRetry):
             return
+        row_locks, lock_wait, taker = self._locks, self._lock_wait, owner or self._block.transaction
+        assert taker is not None
+
         # Defer the wake-up: the lock holder is still ending its transaction, and direct calls would recurse through the
         # wait queue.
         wake = partial(self._connection.loop.call_soon, self._tasks.end_wait)
-        database = self._block.newest.catalog.database_oid
         try:
-            waiter = row_locks.wait(conflict, transaction, wake)
+            waiter = row_locks.wait(conflict, taker, wake)
         except SqlError:
-            self._locks.deadlocks[database] += 1
+            row_locks.deadlocks[self._block.newest.catalog.database_oid] += 1
             raise
-        seconds = lock_wait.begin("relation" if isinstance(conflict.key, int) else "transactionid")
+
+        seconds = lock_wait.begin(
+            "transactionid" if isinstance(conflict.key, bytes) else "advisory" if owner else "relation"
+        )
         try:
-            if not (waiter.is_granted or waiter.is_deadlocked):
+            if not waiter.is_granted:
                 yield seconds
             while not waiter.is_granted:
-                if waiter.is_deadlocked:
-                    self._locks.deadlocks[database] += 1
-                    raise SqlError("40P01", "deadlock detected")
                 seconds = lock_wait.pause()  # logging the wait may suspend the task, and consume the wake-up
-                if not (waiter.is_granted or waiter.is_deadlocked):
+                if not waiter.is_granted:
                     yield seconds
         finally:
             lock_wait.end(is_granted=waiter.is_granted)
@@ -344,7 +334,7 @@ class StatementRetry:
 def conflict_behind(error: SqlError, transaction: Transaction, lock_count: int, snapshot: int) -> LockConflict | None:
     """Return the lock that the statement must wait for before `error` can be final, or None.
 
-    With remote locks, the statement has run past requests that may still be refused. Any error may also come from
+    In a cluster, the statement may have run past requests that may still be refused. Any error may also come from
     an outdated version of a row that the statement has locked. The retry keeps that lock, so it happens once per row.
 
     Args:

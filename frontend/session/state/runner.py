@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING, Any, Literal
 
 from frontend.errors import Interrupted, SqlError, unsupported
 from frontend.evaluation.safepoints import INLINE_ENTRY_POINTS, INLINE_EXECUTORS
+from frontend.locks.table import LockConflict, MustRetry, WritesTooMuch
 from frontend.offload.interruptible import Work, offloaded_to
 from frontend.offload.offloadable import run_offloadable
 from frontend.offload.tasks import PARK, TICK
@@ -35,7 +36,6 @@ from frontend.sql.compiler.triggers import NO_ACTION, Event
 from frontend.sql.executor.state import ExecutionState
 from frontend.sql.plan.logical import LockRows
 from frontend.sql.plan.walk import walk
-from frontend.transaction.locks import LockConflict, MustRetry, WritesTooMuch
 from journal.event import FIRST_ORDERED_ID
 from storage import optimizations
 from storage.catalog.objects import Table
@@ -74,16 +74,13 @@ UNMEASURED_SECONDS = 0.001
 SHORT_SECONDS = 0.002
 """CPU time that a short statement may use after `UNMEASURED_SECONDS`. The two add up to a task's time slice."""
 
-LEASE_SKIPS = 32
-"""How often a plan goes straight to a task after an inline attempt for which the node's lock leases did not suffice."""
-
 
 class TimeSliceExceeded(Exception):
     """Raised when a statement that was expected to be short runs too long or must wait. Its rows are discarded."""
 
 
 class MustWait(Exception):
-    """Raised when a statement may have to wait for sequence values, a transaction ID or the region's lock manager.
+    """Raised when a statement may have to wait for sequence values or a transaction ID.
 
     It therefore cannot run in one call. Nothing was done.
     """
@@ -440,8 +437,6 @@ class Runner:
         ):
             raise MustWait
         transaction = state.transaction
-        if transaction.has_remote_locks and planned.writes:
-            return self._write_under_leases(planned, state)
         if planned.changes_shared and (transaction.read_only or self.checks_writes):
             _require_writable(planned, transaction)
             if self._lacks_id(transaction):
@@ -450,37 +445,6 @@ class Runner:
             note_plan(self._context, transaction, planned)
         transaction.depend(planned.relations)
         return planned.compiled.run_inline(state)
-
-    def _write_under_leases(self, planned: PlannedStatement, state: ExecutionState) -> Any:
-        """Do what `write_inline` does at a node that is not the lock manager, if its leases grant all the locks.
-
-        That is known only afterward, so the plan must be one that can be repeated without a trace.
-        """
-        transaction, locks = state.transaction, state.transaction.lock_manager
-        assert locks is not None
-        is_repeatable = not (planned.bound.volatile or planned.bound.calls_routines)
-        if not (is_repeatable and locks.has_leases) or transaction.read_only or transaction.schema_checks is not None:
-            raise MustWait
-        if self._lacks_id(transaction):
-            raise MustWait
-        if planned.lease_skips:
-            planned.lease_skips -= 1
-            raise MustWait
-        planned.lease_skips = LEASE_SKIPS
-        meter = transaction.meter
-        counted = meter.read, meter.written
-        transaction.depend(planned.relations)
-        try:
-            rows = planned.compiled.run_inline(state)
-        except SqlError:  # It is not final before the locks are confirmed.
-            if self.session.replies.worker_side is not None:
-                raise
-        else:
-            if locks.confirm_by_lease(transaction):
-                planned.lease_skips = 0
-                return rows
-        meter.read, meter.written = counted
-        raise MustRetry
 
     def run_short(self, planned: PlannedStatement, state: ExecutionState) -> Any:
         """Run a statement that is expected to read few rows in one call, with a CPU time limit; return its rows.
@@ -525,12 +489,9 @@ class Runner:
                 locks.
         """
         transaction = state.transaction
-        if transaction.has_remote_locks and planned.writes:  # A forked worker must not return to the message handlers.
-            planned.tries = 0
-            raise TimeSliceExceeded if self.session.replies.worker_side is None else MustRetry
         if planned.changes_shared and (transaction.read_only or self.checks_writes):
             _require_writable(planned, transaction)
-            if self._lacks_id(transaction):
+            if self._lacks_id(transaction):  # A forked worker must not return to the message handlers.
                 raise TimeSliceExceeded if self.session.replies.worker_side is None else MustRetry
         meter = transaction.meter
         read, written = meter.read, meter.written

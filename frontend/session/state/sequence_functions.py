@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from frontend.access.privileges import denied
 from frontend.errors import SqlError
-from frontend.transaction.locks import KEY_SHARE, UPDATE, LockConflict, MustRetry
+from frontend.locks.table import KEY_SHARE, UPDATE, LockConflict, MustRetry
 from journal.event import LockStrength
 from storage.catalog.objects import Sequence as SequenceRecord
 from storage.catalog.objects import is_temporary

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError
 from frontend.evaluation.context import plain_context
+from frontend.locks.modes import ACCESS_EXCLUSIVE, BLOCKS_ALL_DDL, BLOCKS_WRITERS, CONFLICTS, ROW_EXCLUSIVE, SHARE
+from frontend.locks.table import MustRetry
 from frontend.sql.ddl.draft import object_key
 from frontend.sql.system_catalog.updatability import is_updatable
-from frontend.transaction.lock_modes import ACCESS_EXCLUSIVE, BLOCKS_WRITERS, CONFLICTS, ROW_EXCLUSIVE, SHARE
-from frontend.transaction.locks import MustRetry
 from frontend.transaction.schema_checks import SchemaChecks, TableLock, row_range
 from frontend.transaction.transaction import EXCLUSIVE, KEY_SHARE
 from journal.event import RELATION_BYTES, LockStrength
@@ -109,18 +109,22 @@ def not_available(name: str) -> SqlError:
 def announce_locks(transaction: Transaction) -> None:
     """Make the commit of a transaction show which tables it has closed to writers with LOCK TABLE.
 
-    The lock on the relation fails the writers that could not be blocked. The other is for `has_missed_lock_holder`.
+    The lock on the relation fails the writers that could not be blocked. The second is for `has_missed_lock_holder`.
+    The third fails one of two holders at nodes that have lost their link.
     """
     for lock in transaction.schema_checks.locks if transaction.schema_checks else ():
         if lock.storage and not lock.is_ddl:
             transaction.buffer.lock(lock.storage.to_bytes(RELATION_BYTES), int(LockStrength.SHARE))
             transaction.buffer.lock(_lock_key(lock.oid), KEY_SHARE)
+        if lock.mode in BLOCKS_ALL_DDL and not lock.is_ddl and transaction.has_remote_locks:
+            strength = LockStrength.SHARE if lock.mode == SHARE else LockStrength.EXCLUSIVE
+            transaction.buffer.lock(_lock_key(lock.oid) + b" holder", int(strength))
 
 
 def has_missed_lock_holder(block: TransactionBlock) -> bool:
     """Check whether the holder of such a lock has committed since the snapshot, on a table that the transaction uses.
 
-    With remote locks, a statement learns only at its end that it should have waited, and by then the lock may be gone.
+    A statement that has asked another node for tokens gets them when such a holder may have come and gone.
     """
     checks = {_lock_key(oid): EXCLUSIVE for oid in block.current().dependencies if oid > 0}
     return bool(checks) and block.has_missed(checks, [], {})
@@ -134,10 +138,9 @@ def release_query_locks(block: TransactionBlock, kept_count: int) -> None:
     """Release the locks after the first `kept_count`, at the end of a query whose routines have only read.
 
     Routines see the newest schema, so such a query keeps DDL from its tables while it runs, as an open cursor does.
-    Locks that span regions stay, because the next query could need a round trip to take them again.
     """
     transaction = block.transaction
-    if transaction is None or not block.state.in_block or block.cross_region_locks is not None:
+    if transaction is None or not block.state.in_block:
         return
     if not (taken := transaction.locked_keys[kept_count:]):
         return

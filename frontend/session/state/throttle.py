@@ -10,9 +10,12 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterable
 from typing import TYPE_CHECKING, Protocol
 
+from frontend.locks.token_table import RemoteOwner
+
 if TYPE_CHECKING:
     from frontend.offload.tasks import Signal
     from frontend.services.node_state import Services
+    from frontend.session.state.advisory_locks import SessionLocks
     from frontend.session.state.context import SessionContext
     from frontend.session.state.lock_wait import LockWait
 
@@ -25,6 +28,7 @@ class Peer(Protocol):
 
     context: SessionContext
     lock_wait: LockWait
+    locks: SessionLocks
 
 
 class Throttle:
@@ -63,21 +67,11 @@ class Throttle:
 
         The second may be waiting behind the first. A role thus gains nothing by waiting for its own locks.
         """
-        context, advisory = self._context, self._services.locks.queues()
-        transaction, process_id = context.block.transaction, context.connection.startup.process_id
-        held = {request.key for request in advisory if request.process_id == process_id}
-        waiting = {request.process_id for request in advisory if request.key in held and advisory.blockers(request)}
-        row_locks = transaction.lock_manager if transaction is not None else None
-        is_awaited = transaction is not None and row_locks is not None and row_locks.is_awaited(transaction)
-        if not (waiting or is_awaited):
+        context, row_locks = self._context, self._services.row_locks
+        peers = list(self._peers()) if row_locks.queues else []
+        owners = [peer.locks for peer in peers if peer.context is context] + [context.block.transaction]
+        if not any(owner is not None and row_locks.is_awaited(owner) for owner in owners):
             return False
-        if (row_locks is not None and row_locks.is_remote and is_awaited) or any(
-            owner.waiter is not None for owner in self._services.region_locks.owners()
-        ):
+        if any(isinstance(each.transaction, RemoteOwner) for queue in row_locks.queues.values() for each in queue):
             return True  # the roles of other nodes' sessions are not known here
-        for peer in self._peers():
-            if peer.context.login_role_oid == context.login_role_oid:
-                waiting.discard(peer.context.connection.startup.process_id)
-            elif peer.lock_wait.kind:
-                return True
-        return bool(waiting)
+        return any(peer.lock_wait.kind and peer.context.login_role_oid != context.login_role_oid for peer in peers)

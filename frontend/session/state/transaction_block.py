@@ -25,6 +25,7 @@ from msgspec.structs import replace
 
 from frontend.errors import SqlError
 from frontend.evaluation.strong_reads import BarrierDone
+from frontend.locks.table import MustRetry
 from frontend.session.state.block_state import ENDED, FAILED, IDLE, IMPLICIT, TRANSITIONS, Event
 from frontend.session.state.clock import postgres_now
 from frontend.session.state.commit import SessionCommit
@@ -34,15 +35,12 @@ from frontend.session.state.lock_release import LARGE_BYTES, IncrementalRelease,
 from frontend.session.state.participants import Participants
 from frontend.session.state.savepoints import Savepoints
 from frontend.session.state.transaction_modes import PastTransaction, TransactionModes
-from frontend.settings.settings import CROSS_REGION_LOCKS
 from frontend.sql.ddl.draft import CatalogDraft
 from frontend.sql.dsql.transaction import StrictTransaction
 from frontend.transaction.guarded_store import GuardedStore
 from frontend.transaction.lock_requests import checks_for_locks
-from frontend.transaction.locks import LockTable, MustRetry
 from frontend.transaction.meter import Meter
 from frontend.transaction.region_waits import COMMIT_IN_FLIGHT, READ_BARRIER
-from frontend.transaction.remote_locks import Requester
 from frontend.transaction.temporary import TemporaryObjects, own_versions
 from frontend.transaction.transaction import Transaction
 from journal.event import Verdict
@@ -56,7 +54,6 @@ if TYPE_CHECKING:
     from frontend.session.state.block_interfaces import Owner, Restorers
     from frontend.settings.settings import Settings
     from frontend.sql.ddl.draft import DraftMark
-    from frontend.transaction.cross_region_locks import CrossRegionLocks
     from storage.catalog.catalog import Catalog
     from storage.store import Store
 
@@ -68,7 +65,6 @@ class TransactionBlock:
         state: See `frontend.session.state.block_state`. Only `move` changes it.
         newest: The latest committed catalog of the session's database.
         transaction: The transaction's reads and writes; None until the snapshot is taken.
-        cross_region_locks: Its lock table, if that spans regions.
         snapshot_catalog: The catalog at that snapshot.
         snapshot_statement_us: The timestamp of the statement that took the snapshot, unless it is READ COMMITTED.
         draft: The transaction's private catalog, once it has run DDL.
@@ -84,30 +80,26 @@ class TransactionBlock:
     """
 
     __slots__ = (
-        "_services", "_reader", "_requester", "_settings", "_view", "commit", "constraints", "counts", "draft",
+        "_services", "_reader", "_settings", "_view", "commit", "constraints", "counts", "draft",
         "exported", "guard", "is_historical", "is_reader_waiting", "is_used", "meter", "modes", "newest",
         "participants", "savepoints", "session", "snapshot_catalog", "state", "statement", "suspended", "temporary",
-        "transaction", "cross_region_locks", "snapshot_statement_us", "_transaction_class",
+        "transaction", "snapshot_statement_us", "_transaction_class",
     )  # fmt: skip
 
-    def __init__(
-        self, session: Owner, services: Services, settings: Settings, meter: Meter, requester: Requester
-    ) -> None:
+    def __init__(self, session: Owner, services: Services, settings: Settings, meter: Meter, database: int) -> None:
         self.session = session
         self._services = services
         self._view = services.view
         self._settings = settings
-        self._requester = requester
         self.meter = meter
-        self.newest = services.view.history.current_catalog(requester.database)
-        self.counts = services.sessions.counts_of(requester.database)
+        self.newest = services.view.history.current_catalog(database)
+        self.counts = services.sessions.counts_of(database)
         self.state = IDLE
         self.transaction: Transaction | None = None
         self._transaction_class = StrictTransaction if services.options.profile.is_strict else Transaction
         self.snapshot_catalog = self.newest.catalog
         self.snapshot_statement_us = 0
         self.draft: CatalogDraft | None = None
-        self.cross_region_locks: CrossRegionLocks | None = None
         self.temporary: TemporaryObjects | None = None
         self.suspended: list[tuple[int, int, Catalog]] = []
         self.exported: tuple[tuple[int, int], ...] = ()
@@ -211,7 +203,7 @@ class TransactionBlock:
                 serializable=modes.serializable,
                 read_only=modes.read_only,
                 is_read_committed=modes.read_committed,
-                lock_manager=services.row_locks if services.region.manages_all_locks else self._lock_table(),
+                lock_manager=services.row_locks,
                 bytes_max=services.options.transaction_bytes_max,
                 overflow=services.options.overflow,
                 several_ids=services.backend.several_ids,
@@ -231,21 +223,6 @@ class TransactionBlock:
             if self.savepoints.stack:
                 transaction.buffer.mark()
         return transaction
-
-    def _lock_table(self) -> LockTable:
-        services, requester = self._services, self._requester
-        self._close_locks()
-        if not (services.region.has_distant_nodes and self.modes.read_committed) or self.modes.is_rollback_only:
-            return services.region_locks.table_for(requester)
-        never_shares = self._settings.stored(CROSS_REGION_LOCKS) == "always"
-        table = services.cluster_manager.table_for(requester, lambda: self.transaction, never_shares=never_shares)
-        self.cross_region_locks, self.is_used = table, True
-        return table
-
-    def _close_locks(self) -> None:
-        if self.cross_region_locks is not None:
-            self.cross_region_locks.close()
-            self.cross_region_locks = None
 
     @property
     def takes_snapshot(self) -> bool:
@@ -614,7 +591,6 @@ class TransactionBlock:
 
         # Most transactions use none of the following, and one flag spares them the resets.
         if self.is_used or self.constraints.pending:
-            self._close_locks()
             self.commit.unregister(commits=committed)
             self.commit.sequence_marks = b""
             self.modes.reset()
@@ -634,7 +610,6 @@ class TransactionBlock:
                 transaction.abandon_fragments()
                 if transaction.locked_keys:
                     release_locks(transaction)
-            self._close_locks()
             self.commit.unregister()
             self.transaction = None
             self.draft = None

@@ -34,6 +34,7 @@ from frontend.evaluation.system_information import (
     UsageHour,
     xmin_refusal,
 )
+from frontend.locks.table import MustRetry
 from frontend.services.status_requests import ENDED
 from frontend.services.time_lookups import objection, unknown_time
 from frontend.services.transaction_registry import LOWEST_ID
@@ -55,7 +56,6 @@ from frontend.stream.conflicts import conflict_rows
 from frontend.stream.journal_table import JournalScan, SchemaChangeScan
 from frontend.stream.undo import undo_statements
 from frontend.transaction.commit_errors import refusal
-from frontend.transaction.locks import MustRetry
 from frontend.transaction.messages import emit_message, queue_notification
 from frontend.transaction.read_set import ALL_TABLES
 from frontend.transaction.transaction import Transaction
@@ -472,15 +472,15 @@ class SessionInformation:
             yield from self._client.locks.take(key, is_shared=is_shared, in_transaction=in_transaction, waits=waits)
         )
 
-    @waits_in_node
-    def release_advisory_lock(self, key: AdvisoryKey, is_shared: bool) -> Steps[bool]:
+    @runs_in_node
+    def release_advisory_lock(self, key: AdvisoryKey, is_shared: bool) -> bool:
         """Release one session-level acquisition of an advisory lock. Return False if there is none."""
-        return (yield from self._client.locks.unlock(key, is_shared=is_shared))
+        return self._client.locks.unlock(key, is_shared=is_shared)
 
-    @waits_in_node
-    def release_advisory_locks(self) -> Steps[None]:
+    @runs_in_node
+    def release_advisory_locks(self) -> None:
         """Release all session-level advisory locks."""
-        yield from self._client.locks.unlock_all()
+        self._client.locks.unlock_all()
 
     def settings(self) -> Iterator[SettingRow]:
         """Yield the pg_settings rows that the role may see, ordered by name."""

@@ -1,25 +1,24 @@
-"""pg_locks and pg_blocking_pids(): the cluster's advisory locks, and the locks of the region's transactions.
+"""pg_locks and pg_blocking_pids(), for all nodes of the cluster.
 
-Each node reports the relation locks that its own sessions hold, and the waits in its own lock table. The lock manager's
-table has the waits of the other nodes' sessions too (`frontend.services.locks.region_locks`). The cluster's lock
-manager adds the waits in its table. It is asked only while a lease is recalled, because it may be far away.
+Each node reports the relation and advisory locks of its own sessions, and the waits in its own lock table. Those
+include the waits of other nodes' sessions for its sessions (`frontend.locks.token_table`).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, NamedTuple
 
 from frontend.evaluation.system_information import LockRow
-from frontend.session.state.advisory_locks import lock_rows as advisory_rows
+from frontend.locks.modes import PG_LOCKS_NAMES, ROW_EXCLUSIVE
+from frontend.locks.table import FIRST_ADVISORY_KEY, LockOwner, LockTable
+from frontend.locks.token_table import OrderedWaiter, RemoteOwner
+from frontend.session.state.advisory_locks import advisory_fields
 from frontend.session.state.client import Client, clients_of
 from frontend.session.state.region_requests import ask_region
-from frontend.transaction.lock_modes import PG_LOCKS_NAMES, ROW_EXCLUSIVE
-from frontend.transaction.locks import LockOwner, LockTable
 from journal.channel import Kind
 
 if TYPE_CHECKING:
-    from frontend.services.locks.lock_server import RemoteOwner
     from frontend.services.node_state import Services
 
 _OID_MAX = _XID_MASK = 0xFFFFFFFF
@@ -27,8 +26,8 @@ _LOCK_ROWS = Kind[int, list[LockRow]]("pg_locks")
 _BLOCKING = Kind[int, list[int]]("pg_blocking_pids")
 
 
-class _Session(NamedTuple):
-    """The session of a transaction in this node's lock table, and the start of its latest lock wait."""
+class Session(NamedTuple):
+    """The session of a lock owner in this node's table, and the start of its latest lock wait."""
 
     process_id: int
     database: int
@@ -36,7 +35,7 @@ class _Session(NamedTuple):
 
 
 def serve_lock_views(services: Services) -> None:
-    """Answer the requests that `lock_rows` and `blocking` send from other nodes of the region."""
+    """Answer the requests that `lock_rows` and `blocking` send from other nodes."""
     services.region.serve(_LOCK_ROWS, lambda link, _, reply: reply(list(_node_rows(services))))
     services.region.serve(_BLOCKING, lambda link, process_id, reply: reply(_node_blocking(services, process_id)))
 
@@ -44,17 +43,11 @@ def serve_lock_views(services: Services) -> None:
 def lock_rows(client: Client) -> list[LockRow]:
     """Return the rows of pg_locks. As in PostgreSQL, a row lock wait appears as a wait for a transaction ID."""
     others = ask_region(client, _LOCK_ROWS, 0, among=_nodes_to_ask(client.services))
-    services = client.services
-    found = _with_current_ids([*_node_rows(services), *[row for rows in others.values() for row in rows]])
-    # LOCK TABLE also has a place in a queue of the cluster, which is all that other regions see of it.
-    shown = {(row.process_id, row.relation) for row in found if row.relation}
-    return [
-        row for row in advisory_rows(services.locks) if not (row.granted and (row.process_id, row.relation) in shown)
-    ] + found
+    return _with_current_ids([*_node_rows(client.services), *[row for rows in others.values() for row in rows]])
 
 
 def _with_current_ids(rows: list[LockRow]) -> list[LockRow]:
-    """Shorten transaction IDs to 32 bits. A lock manager may still have the ID from before SQL asked for one."""
+    """Shorten transaction IDs to 32 bits, and show each session's newest, which SQL may just have asked for."""
     held = sorted([(row.transactionid, row.process_id) for row in rows if row.transactionid and row.granted])
     newest = {process_id: txid for txid, process_id in held}
     shown = {txid: newest[process_id] & _XID_MASK for txid, process_id in held}
@@ -65,81 +58,62 @@ def _with_current_ids(rows: list[LockRow]) -> list[LockRow]:
 def blocking(client: Client, process_id: int) -> list[int]:
     """Return the sorted process IDs of the sessions that block the given one."""
     others = ask_region(client, _BLOCKING, process_id, among=_nodes_to_ask(client.services))
-    queues = client.services.locks.queues()
-    waiting = [ticket for ticket in queues if ticket.process_id == process_id]
-    found = {other.process_id for ticket in waiting for other in queues.blockers(ticket)}
-    return sorted(found.union(_node_blocking(client.services, process_id), *others.values()))
+    return sorted(set(_node_blocking(client.services, process_id)).union(*others.values()))
 
 
-def _nodes_to_ask(services: Services) -> set[str] | None:
-    region, leases = services.region, services.cluster_manager.leases
-    is_used = leases.recalled or any(client.lock_wait.kind == "relation" for client in clients_of(services))
-    return {*region.links, *region.lost_at, region.manager_name} if region.distant_links and is_used else None
-
-
-def row_lock_waits(services: Services, process_id: int | None = None, before_us: int = 0) -> dict[int, list[int]]:
-    """Map the process ID of each session that waits in this node's lock tables to those that it waits for.
-
-    Args:
-        process_id: Include only this session, if it waits.
-        before_us: Unless 0, include only the waits that began before this time, in microseconds since the Unix epoch.
-    """
-    return {
-        session.process_id: [sessions[other].process_id for other in table.ahead_of(owner.waiter) if other in sessions]
-        for table, sessions in _tables(services)
-        for owner, session in sessions.items()
-        if owner.waiter is not None and process_id in (None, session.process_id)
-        if not before_us or session.waits_since_us < before_us
-    }
+def _nodes_to_ask(services: Services) -> set[str]:
+    region = services.region
+    return {*region.links, *region.lost_at, *region.distant_links}
 
 
 def _node_blocking(services: Services, process_id: int) -> list[int]:
-    return row_lock_waits(services, process_id).get(process_id, [])
+    sessions = sessions_by_owner(services)
+    waiters = [owner.waiter for owner, session in sessions.items() if session.process_id == process_id]
+    ahead = [other for waiter in waiters if waiter is not None for other in services.row_locks.ahead_of(waiter)]
+    return [sessions[other].process_id for other in ahead if other in sessions]
 
 
-def _tables(services: Services) -> list[tuple[LockTable, dict[LockOwner, _Session]]]:
-    manager = services.cluster_manager
-    return [(services.row_locks, _sessions(services)), (manager.table, _remote_sessions(manager.owners()))]
+def sessions_by_owner(services: Services) -> dict[LockOwner, Session]:
+    """Return the session of each owner that may hold or await a lock in this node's table, except for jobs."""
+    found: dict[LockOwner, Session] = {}
+    for queue in services.row_locks.queues.values():
+        for waiter in queue:
+            if isinstance(owner := waiter.transaction, RemoteOwner) and owner.process_id:
+                assert isinstance(waiter, OrderedWaiter)
+                found[owner] = Session(owner.process_id, 0, waiter.order[0])
 
-
-def _remote_sessions(owners: Iterable[RemoteOwner]) -> dict[LockOwner, _Session]:
-    return {each: _Session(each.process_id, each.database, each.waits_since_us) for each in owners if each.process_id}
-
-
-def _sessions(services: Services) -> dict[LockOwner, _Session]:
-    found = _remote_sessions(services.region_locks.owners())
     for client in clients_of(services):
+        process_id = client.connection.startup.process_id
+        found[client.locks] = session = Session(process_id, client.login.database, client.lock_wait.since_us)
         if client.block.transaction is not None:
-            process_id = client.connection.startup.process_id
-            found[client.block.transaction] = _Session(process_id, client.login.database, client.lock_wait.since_us)
+            found[client.block.transaction] = session
     return found
 
 
 def _node_rows(services: Services) -> Iterator[LockRow]:
-    sessions = _sessions(services)
+    sessions, table = sessions_by_owner(services), services.row_locks
     for client in clients_of(services):
         transaction, entry = client.block.transaction, client.block.commit.registration
         if transaction is not None and entry is not None and entry.txid and not entry.has_ended:
             yield _transaction(transaction, sessions[transaction], is_granted=True)
-        if transaction is None or transaction.lock_manager is None:
-            continue
-        table = transaction.lock_manager
-        for key in dict.fromkeys([*transaction.locked_keys, *table.table_modes]):
-            if isinstance(key, int) and key <= _OID_MAX:  # other keys are not relation OIDs
-                for mode in table.modes_of(key, transaction):
-                    yield _relation(key, sessions[transaction], PG_LOCKS_NAMES[mode], is_granted=True)
-    for table, users in _tables(services):
-        yield from _wait_rows(table, users)
+        owners: list[LockOwner] = [client.locks] if transaction is None else [client.locks, transaction]
+        for owner in owners:
+            listed = [~key // 16 if key < 0 else key for key in owner.locked_keys if isinstance(key, int)]
+            for key in dict.fromkeys(listed):
+                for mode in table.modes_of(key, owner) if not _OID_MAX < key < FIRST_ADVISORY_KEY else ():
+                    yield _named_lock(key, sessions[owner], mode, is_granted=True)
+    yield from _wait_rows(table, sessions)
 
 
-def _wait_rows(table: LockTable, sessions: dict[LockOwner, _Session]) -> Iterator[LockRow]:
+def _wait_rows(table: LockTable, sessions: dict[LockOwner, Session]) -> Iterator[LockRow]:
     waited_for: dict[LockOwner, None] = {}
     for owner, session in sessions.items():
         waiter = owner.waiter
         if waiter is None:
             continue
         if isinstance(waiter.key, int):
-            yield _relation(waiter.key, session, PG_LOCKS_NAMES[waiter.strength or ROW_EXCLUSIVE], is_granted=False)
+            if not isinstance(owner, RemoteOwner):  # Its own node has the same entry.
+                yield _named_lock(waiter.key, session, waiter.strength or ROW_EXCLUSIVE, is_granted=False)
             continue
         for holder in table.blockers(waiter.key, owner, waiter.strength):
             if holder in sessions:
@@ -149,12 +123,15 @@ def _wait_rows(table: LockTable, sessions: dict[LockOwner, _Session]) -> Iterato
         yield _transaction(holder, sessions[holder], is_granted=True)
 
 
-def _relation(oid: int, session: _Session, mode: str, *, is_granted: bool) -> LockRow:
-    process_id, database, since = session.process_id, session.database, None if is_granted else session.waits_since_us
-    return LockRow("relation", database, None, None, None, process_id, mode, is_granted, since, relation=oid)
+def _named_lock(key: int, session: Session, mode: int, *, is_granted: bool) -> LockRow:
+    """Return the pg_locks row for a lock on a relation, or for an advisory lock."""
+    state = session.process_id, PG_LOCKS_NAMES[mode], is_granted, None if is_granted else session.waits_since_us
+    if key >= FIRST_ADVISORY_KEY:
+        return LockRow("advisory", *advisory_fields(key), *state)
+    return LockRow("relation", session.database, None, None, None, *state, relation=key)
 
 
-def _transaction(holder: LockOwner, session: _Session, *, is_granted: bool) -> LockRow:
+def _transaction(holder: LockOwner, session: Session, *, is_granted: bool) -> LockRow:
     """Return the pg_locks row for a lock that `session` holds or awaits on the holder's transaction ID."""
     mode, since = ("ExclusiveLock", None) if is_granted else ("ShareLock", session.waits_since_us)
     process_id, number = session.process_id, holder.txid

@@ -17,6 +17,7 @@ import msgspec
 
 from frontend.errors import SqlError
 from frontend.evaluation.system_information import WebhookFailureRow, WebhookRow
+from frontend.locks.table import LockConflict
 from frontend.session.state.clock import POSTGRES_EPOCH_US
 from frontend.stream.changes import TableName
 from frontend.stream.destinations import SETTING
@@ -36,7 +37,6 @@ from frontend.stream.webhooks import (
     new_secret,
 )
 from frontend.transaction.lock_requests import confirm_locks
-from frontend.transaction.locks import LockConflict
 from frontend.transaction.transaction import Transaction
 from frontend.transaction.write_buffer import DELETE, INSERT, UNCHECKED, UPDATE
 from storage.catalog.objects import Table

@@ -1,6 +1,6 @@
 """Binding of FOR UPDATE and the other locking clauses: which rows are locked, and in which mode.
 
-The row locks are implemented in `frontend.transaction.locks`. The key of a locked row is also added to the conflict
+The row locks are implemented in `frontend.locks.table`. The key of a locked row is also added to the conflict
 checks of the transaction's proposal. If two transactions on different nodes lock the same row, the second to commit
 therefore fails with 40001.
 """

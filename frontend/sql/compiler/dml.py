@@ -22,6 +22,7 @@ from operator import itemgetter
 from typing import Any
 
 from frontend.evaluation.trigger_data import Operation
+from frontend.locks import table as locks
 from frontend.sql.compiler import bulk_foreign_keys, foreign_keys
 from frontend.sql.compiler.codegen import Binding, Function, Scope, row_bindings
 from frontend.sql.compiler.pipeline import Consume, Derived, Needed, Pipeline
@@ -32,7 +33,6 @@ from frontend.sql.executor import dml_errors
 from frontend.sql.executor.row_tids import UpdatedTids
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import is_repeatable, produced_columns, references, walk
-from frontend.transaction import locks
 from storage.optimizations import ENABLED
 
 BATCH_ROWS = 256

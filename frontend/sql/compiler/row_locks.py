@@ -6,6 +6,7 @@ from dataclasses import field
 from functools import partial
 from typing import Any
 
+from frontend.locks import table as locks
 from frontend.sql.compiler.codegen import Scope, row_bindings
 from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline
 from frontend.sql.compiler.scans import row_emitter
@@ -13,7 +14,6 @@ from frontend.sql.executor.cursor_locks import CursorLocks, stored_row
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.nodes import NOT_EVALUATED, plan_node
 from frontend.sql.plan.physical import AccessPath
-from frontend.transaction import locks
 from storage.encoding.keys import prefix
 
 _ROW_LOCKS = {

@@ -35,6 +35,7 @@ from frontend.access.privileges import may_reveal_values
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.evaluation.large_values import check_value_size, value_bytes
+from frontend.locks import table as locks
 from frontend.sql.compiler.codegen import Binding, Function, Module, Scope
 from frontend.sql.compiler.exclusion import Exclusion
 from frontend.sql.compiler.expressions import is_atom, plain_function
@@ -48,7 +49,6 @@ from frontend.sql.executor.key_types import part_column, row_key_columns
 from frontend.sql.executor.prefetching import prefetch_keys
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.walk import references
-from frontend.transaction import locks
 from frontend.transaction.dpu import ACCESS_BYTES_MIN
 from frontend.transaction.transaction import KEY_SHARE, Transaction
 from frontend.transaction.write_buffer import (
@@ -722,10 +722,10 @@ class _WriterSource:
                 continue
             if index.holds_rows:
                 function.line(f"key = {self._row_key('row')}")
-                function.line(f"if transaction.find(key) is not None: {result('key', 'key')}")
+                function.line(f"if transaction.find(key, True) is not None: {result('key', 'key')}")
                 continue
             with self._row_entry(function, bound, "b''") as (entry, unique, _):
-                look_up = f"found = transaction.find({entry})"
+                look_up = f"found = transaction.find({entry}, True)"
                 function.line(look_up if unique == "True" else f"{look_up} if {unique} else None")
                 function.line(f"if found is not None: {result(f'{rows_at} + found', entry)}")
         function.finish("None")

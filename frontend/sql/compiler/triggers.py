@@ -21,13 +21,13 @@ from msgspec import Struct
 from frontend.builtin.procs import proc_by_oid
 from frontend.errors import SqlError
 from frontend.evaluation.trigger_data import BUILTIN_TRIGGERS, Operation, Row, TriggerData
+from frontend.locks import table as locks
 from frontend.sql.compiler.codegen import row_bindings
 from frontend.sql.compiler.expressions import plain_function
 from frontend.sql.compiler.row_writer import row_writer, with_generated
 from frontend.sql.executor.state import ExecutionState
 from frontend.sql.plan import logical
 from frontend.sql.plan.required_privileges import check_functions
-from frontend.transaction import locks
 from storage.catalog.objects import FIRST_USER_OID, Table, Trigger, View, is_temporary
 
 if TYPE_CHECKING:

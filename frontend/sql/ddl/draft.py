@@ -57,8 +57,8 @@ from typing import NamedTuple
 import msgspec
 
 from frontend.errors import SqlError, unsupported
+from frontend.locks.table import MustRetry
 from frontend.sql.ddl.format_gate import require_readable
-from frontend.transaction.locks import MustRetry
 from frontend.transaction.schema_checks import check_id, parts_id
 from frontend.transaction.temporary import own_versions
 from frontend.transaction.transaction import KEY_SHARE, Transaction

@@ -142,7 +142,7 @@ class DdlEnvironment(Protocol):
         """Return False if the caller will hide the statement's changes from writers (`index_jobs.defer`)."""
 
     def lock_tables(self, relations: Iterable[CatalogObject], mode: int) -> None:
-        """Lock relations in a mode of `frontend.transaction.lock_modes` until the transaction ends.
+        """Lock relations in a mode of `frontend.locks.modes` until the transaction ends.
 
         Raises:
             LockConflict: The statement must start over, so it should lock all tables before it scans the first.

@@ -14,11 +14,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from frontend.errors import SqlError
-from frontend.sql.ddl import names
-from frontend.sql.ddl.sequence_allocator import changes_values
-from frontend.sql.parser import ast
-from frontend.sql.parser.ast.base import nodes
-from frontend.transaction.lock_modes import (
+from frontend.locks.modes import (
     ACCESS_EXCLUSIVE,
     BLOCKS_WRITERS,
     DDL_SHARE,
@@ -27,7 +23,11 @@ from frontend.transaction.lock_modes import (
     SHARE_UPDATE_EXCLUSIVE,
     strongest,
 )
-from frontend.transaction.locks import LockConflict, MustRetry
+from frontend.locks.table import LockConflict, MustRetry
+from frontend.sql.ddl import names
+from frontend.sql.ddl.sequence_allocator import changes_values
+from frontend.sql.parser import ast
+from frontend.sql.parser.ast.base import nodes
 from storage.catalog.objects import CatalogObject, Index, Table, View
 from storage.catalog.objects import Sequence as SequenceRecord
 from storage.catalog.partitions import ancestors, subtree, with_descendants

@@ -929,14 +929,14 @@ class SessionSequences:
 
     __slots__ = (
         "_allocator", "_first_private_oid", "_last", "_redrawn", "_task", "_temporary", "_values", "drawn", "lock",
-        "marks", "setval_count",
+        "marks",
     )  # fmt: skip
 
     def __init__(self, allocator: SequenceAllocator, task: SuspendableTask) -> None:
         self._allocator = allocator
         self._task = task
         self._values: dict[int, int] = {}
-        self._last = self.setval_count = 0
+        self._last = 0
         self.drawn: list[Callable[[], None]] | None = None  # During an attempt, callbacks that return its values
         self._temporary: dict[tuple[int, int], TemporarySequence] = {}
         self._first_private_oid = FIRST_TEMPORARY_OID
@@ -1044,7 +1044,6 @@ class SessionSequences:
         if self.drawn is not None:
             self._task.abandon_attempt()
         _definition(oid, catalog)  # Other kinds of relation must not be locked.
-        self.setval_count += 1
         for definition in self._generations(oid, catalog):
             if not definition.minimum <= value <= definition.maximum:
                 raise SqlError(

@@ -13,9 +13,9 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
+from frontend.locks.table import concurrent_update
 from frontend.sql.executor.state import Batch, ExecutionState
 from frontend.transaction.lock_requests import confirm_locks
-from frontend.transaction.locks import concurrent_update
 from frontend.transaction.transaction import Transaction
 from frontend.transaction.visibility import Reader, StatementView
 from storage.catalog.catalog import Catalog

@@ -9,13 +9,13 @@ import logging
 from typing import Any
 
 from deploy.tools.cli.main import main
-from frontend.transaction.lock_leases import GRANT
+from frontend.locks.messages import ASK
 from journal.channel import Channel
 from journal.remote import relays
 from journal.remote.client import JournalClient
 
 SHORTCUTS: dict[str, tuple[type, str, Any]] = {
-    "granted a lock lease": (Channel, "send", lambda self, kind, *_: kind is GRANT),
+    "asked for lock tokens": (Channel, "send", lambda self, kind, *_: kind is ASK),
     "relayed a barrier of a gateway": (JournalClient, "_serve_barrier", lambda self, *_: self._predicts),
 }
 """The text to log: a method, and a test of the arguments of each call."""

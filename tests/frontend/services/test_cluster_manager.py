@@ -9,9 +9,9 @@ import asyncio
 from types import SimpleNamespace
 from typing import Any, cast
 
+from frontend.locks.table import UPDATE
 from frontend.services.locks.cluster_manager import CALM_SECONDS, REPORT_SECONDS_MAX, ClusterManager
 from frontend.transaction.lock_leases import Leases
-from frontend.transaction.locks import UPDATE
 from frontend.transaction.remote_locks import QUEUES, WRITTEN, Answer, Release, Take
 from frontend.transaction.shared_leases import SHARE, Holds, Membership, TakeAny
 from tests.frontend.services.test_lock_manager import OTHER_ROW, ROW, STORAGE, Link, Manager, settle

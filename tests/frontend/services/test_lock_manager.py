@@ -14,11 +14,11 @@ from typing import Any, cast
 import msgspec
 import pytest
 
+from frontend.locks.table import KEY_SHARE, UPDATE, LockTable
 from frontend.services.locks.lease_table import PAUSE_SECONDS_MAX, REQUESTS_MIN
 from frontend.services.locks.region_locks import RegionLocks
 from frontend.services.region import Region
 from frontend.transaction.lock_leases import GRANT, RECALL, RETURN, HeldLeases, Leases, Request
-from frontend.transaction.locks import KEY_SHARE, UPDATE, LockTable
 from frontend.transaction.remote_locks import REQUESTS_MAX, TAKE, Answer, Release, Take
 from journal.channel import Channel, Kind
 from storage.view import StorageView

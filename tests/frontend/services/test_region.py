@@ -10,7 +10,6 @@ from collections.abc import Callable, Coroutine
 from dataclasses import replace
 from functools import wraps
 from random import Random
-from unittest.mock import patch
 
 from frontend.services.region import JOIN_SECONDS_MAX, Region
 from journal.channel import SILENT_SECONDS, Endpoint, Kind
@@ -129,7 +128,6 @@ async def test_a_silent_coordinator_is_replaced_within_one_and_a_half_seconds(ne
     assert (network.coordinators(), replies) == ("abb", [None])
 
 
-@patch("frontend.services.region.PROBES_MAX", 1000)  # Here the reset from the silent node would cross the partition.
 @simulated
 async def test_a_silent_node_is_left_out_and_comes_back_on_a_new_link(network: Network) -> None:
     await network.start("a", "b", "c")

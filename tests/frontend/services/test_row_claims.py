@@ -18,9 +18,9 @@ from typing import Any
 
 import pytest
 
+from frontend.locks.table import EXCLUDING_SUM, KEY_SHARE, UPDATE, LockConflict, LockTable
 from frontend.services.locks.lock_server import RemoteOwner
 from frontend.services.locks.region_locks import RegionLocks
-from frontend.transaction.locks import EXCLUDING_SUM, KEY_SHARE, UPDATE, LockConflict, LockTable
 from frontend.transaction.remote_locks import Requester
 from frontend.transaction.row_claims import RowClaims, words_of
 from journal.channel import Kind

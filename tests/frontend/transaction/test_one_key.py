@@ -47,7 +47,13 @@ SPACING = 4
 
 
 @pytest.fixture(
-    scope="module", params=["one node", "two regions", pytest.param("secondary processes", marks=pytest.mark.slow)]
+    scope="module",
+    params=[
+        "one node",
+        "unlinked regions",
+        pytest.param("two regions", marks=pytest.mark.slow),
+        pytest.param("secondary processes", marks=pytest.mark.slow),
+    ],
 )
 def nodes(request: pytest.FixtureRequest) -> Iterator[list[Server]]:
     """Yield nodes, and verify their indexes and constraints afterward."""
@@ -56,10 +62,11 @@ def nodes(request: pytest.FixtureRequest) -> Iterator[list[Server]]:
             started = [stack.enter_context(Server())]
         elif request.param == "secondary processes":
             started = [Server(processes="3")]
-            started[0].module = "tests.joint_leases"
+            started[0].module = "tests.long_timeouts"
             stack.enter_context(started[0])
         else:
-            started = stack.enter_context(region(2, is_split=True, module="tests.unlinked_regions"))
+            module = "tests.long_timeouts" if request.param == "two regions" else "tests.unlinked_regions"
+            started = stack.enter_context(region(2, is_split=True, module=module))
         yield started
         assert started[0].stop() == 0
         assert (report := started[0].verify())["ok"], report
@@ -173,7 +180,7 @@ def create(connection: Connection, schema: Schema, existing: list[int]) -> None:
 @pytest.mark.parametrize("name", SCHEMAS)
 @pytest.mark.parametrize("part", share(range(PARTS), PARTS))
 def test_outcomes_are_those_that_the_level_allows(nodes: list[Server], name: str, part: int) -> None:
-    schema, has_locks = SCHEMAS[name], len(nodes) == 1
+    schema, has_locks = SCHEMAS[name], nodes[0].module != "tests.unlinked_regions"
     sliced = [case for case in cases(schema) if zlib.crc32(f"{case}{name}{has_locks}".encode()) % PARTS == part]
     chosen = {SPACING * number: case for number, case in enumerate(sliced, 1)}
     failures: dict[str, list[object]] = defaultdict(list)
@@ -181,7 +188,7 @@ def test_outcomes_are_those_that_the_level_allows(nodes: list[Server], name: str
     with nodes[0].connect() as connection:
         connection.execute(f'CREATE DATABASE "{name}{part}"')
     with ExitStack() as stack:
-        if nodes[0].module == "tests.joint_leases":
+        if "processes" in nodes[0].settings:
             each = stack.enter_context(sessions(nodes[0], dbname=f"{name}{part}"))
             Random(f"{name}{part}").shuffle(each)
         else:

@@ -24,11 +24,11 @@ from hypothesis import strategies as st
 from rocksdict import Options, Rdict
 
 from frontend.errors import SqlError
+from frontend.locks import table as locks
+from frontend.locks.table import LockTable
 from frontend.session.state.lock_release import LOCKS_PER_ITERATION, IncrementalRelease, release_locks
-from frontend.transaction import locks
 from frontend.transaction.dpu import ACCESS_BYTES_MIN
 from frontend.transaction.lock_requests import lock_for_commit
-from frontend.transaction.locks import LockTable
 from frontend.transaction.messages import queue_notification
 from frontend.transaction.meter import Meter
 from frontend.transaction.proposals import build_chunks, build_header, build_proposal

@@ -31,7 +31,6 @@ def test_locks_reach_the_other_region_from_the_first_statement_after_sleep() -> 
     fleet = three_regions()
     first, second = fleet.pair()
     fleet.run(0, first, "CREATE TABLE t AS SELECT 1 AS id")
-    fleet.run(0, first, "ALTER ROLE CURRENT_USER SET boreal.cross_region_locks = always")
     write = "BEGIN ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = 50; UPDATE t SET id = id + 1"
     for holding, waiting in [((0, first), (1, second)), ((1, second), (0, first))] * 2:
         fleet.sleep()

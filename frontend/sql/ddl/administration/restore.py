@@ -17,6 +17,7 @@ from frontend.access.privileges import denied
 from frontend.builtin.installed_extensions import installed_functions
 from frontend.builtin.lookup import column_shapes, with_inner_types
 from frontend.errors import SqlError, unsupported
+from frontend.locks.modes import ACCESS_EXCLUSIVE
 from frontend.sql.ddl import names
 from frontend.sql.ddl.administration.templates import Renumbering, new_numbers, oids_in
 from frontend.sql.ddl.draft import named_roles
@@ -27,7 +28,6 @@ from frontend.sql.ddl.table_parts import constraints, sequences, table_rewrite
 from frontend.sql.parser.commands.restore import RestoreTable
 from frontend.sql.plan.required_privileges import check_functions
 from frontend.sql.system_catalog.relations import extension_class
-from frontend.transaction.lock_modes import ACCESS_EXCLUSIVE
 from frontend.transaction.schema_checks import row_range
 from frontend.transaction.transaction import make_readable
 from storage.catalog.catalog import Catalog

@@ -23,6 +23,7 @@ from frontend.builtin.lookup import may_call_routine
 from frontend.errors import SqlError
 from frontend.evaluation.context import steps_as
 from frontend.evaluation.safepoints import SUSPENDABLE
+from frontend.locks.modes import DDL_SHARE
 from frontend.sql.binder.statement import Query, StatementBinding
 from frontend.sql.binder.stored_expressions import STORED_PATH
 from frontend.sql.binder.write_targets import bind_own_target, new_row_ids
@@ -39,7 +40,6 @@ from frontend.sql.executor.key_types import in_parent_types
 from frontend.sql.plan.required_privileges import check_functions
 from frontend.sql.system_catalog import registry
 from frontend.transaction.limits import TransactionTooLarge, disk_errors
-from frontend.transaction.lock_modes import DDL_SHARE
 from frontend.transaction.schema_checks import row_range
 from frontend.transaction.transaction import KEY_SHARE, make_readable
 from frontend.transaction.write_buffer import ENTRY_PUT, MOVED

@@ -15,6 +15,7 @@ from frontend.access.acl import owned_by
 from frontend.access.privileges import Principal
 from frontend.builtin.lookup import may_call_routine
 from frontend.errors import SqlError, unsupported
+from frontend.locks.modes import ROW_SHARE
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import names
 from frontend.sql.ddl.arguments.options import INDEX_OPTIONS, TABLE_OPTIONS, VIEW_OPTIONS, checked_options
@@ -28,7 +29,6 @@ from frontend.sql.ddl.table_parts.sequences import linked_error
 from frontend.sql.ddl.tables import alter_columns, alter_partitioned, inheritance, partitions, policies, storage_options
 from frontend.sql.ddl.tables.views import put_view
 from frontend.sql.parser import ast
-from frontend.transaction.lock_modes import ROW_SHARE
 from frontend.types import oids
 from storage.catalog.objects import (
     CatalogObject,

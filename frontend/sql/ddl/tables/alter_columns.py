@@ -15,6 +15,7 @@ import msgspec
 
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.ddl_report import COMPUTED_DEFAULT, CONVERTED_COLUMN
+from frontend.locks.modes import ACCESS_EXCLUSIVE
 from frontend.sql.binder.coercion import cast_path
 from frontend.sql.binder.definitions import casts_of
 from frontend.sql.binder.statement import StatementBinding
@@ -43,7 +44,6 @@ from frontend.sql.parser.ast.base import same
 from frontend.sql.planner.statistics import forget_columns
 from frontend.sql.system_catalog import registry
 from frontend.sql.system_catalog.publications import identity_index, needed_columns
-from frontend.transaction.lock_modes import ACCESS_EXCLUSIVE
 from frontend.transaction.transaction import make_readable
 from frontend.types import oids
 from frontend.types.representations import checked_value

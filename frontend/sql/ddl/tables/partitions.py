@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from frontend.access.privileges import may_reveal_values
 from frontend.errors import SqlError
+from frontend.locks.modes import ACCESS_EXCLUSIVE, DDL_SHARE
 from frontend.sql.binder.partitions import bind_keys
 from frontend.sql.binder.statement import Query, StatementBinding
 from frontend.sql.binder.write_targets import by_number, new_row_ids
@@ -30,7 +31,6 @@ from frontend.sql.partition_bounds import bounds_of
 from frontend.sql.plan.logical import WriteTarget
 from frontend.sql.plan.required_privileges import check_functions
 from frontend.sql.system_catalog import registry
-from frontend.transaction.lock_modes import ACCESS_EXCLUSIVE, DDL_SHARE
 from storage.catalog.objects import Index, MaterializedView, PartitionKey, Table, is_temporary
 from storage.catalog.partitions import ancestors, column_numbers, leaves, references_to, subtree
 

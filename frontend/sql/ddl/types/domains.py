@@ -12,6 +12,7 @@ from collections.abc import Iterator
 import msgspec
 
 from frontend.errors import SqlError, unsupported
+from frontend.locks.modes import DDL_SHARE
 from frontend.sql.binder.stored_expressions import bind_expression
 from frontend.sql.binder.types import POLYMORPHIC, Types
 from frontend.sql.compiler.domains import constraint_test, domains_of, value_row
@@ -28,7 +29,6 @@ from frontend.sql.ddl.types.user_types import require_free_name, require_type
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast import Expression
 from frontend.sql.system_catalog import registry
-from frontend.transaction.lock_modes import DDL_SHARE
 from storage.catalog import type_oids
 from storage.catalog.objects import Column, Constraint, Domain, Table, is_temporary
 

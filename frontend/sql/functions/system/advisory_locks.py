@@ -59,7 +59,8 @@ def pg_advisory_unlock_shared(context: Context, first: int, second: int | None =
 
 
 def _unlock(context: Context, key: AdvisoryKey, *, is_shared: bool) -> Waiting:
-    is_released = yield from context.system.release_advisory_lock(key, is_shared)
+    yield from ()  # Like a blocking function, this runs only where a retry restores the session's lock counts.
+    is_released = context.system.release_advisory_lock(key, is_shared)
     if not is_released:
         mode = "ShareLock" if is_shared else "ExclusiveLock"
         context.notice("01000", f"you don't own a lock of type {mode}", severity="WARNING")
@@ -68,5 +69,6 @@ def _unlock(context: Context, key: AdvisoryKey, *, is_shared: bool) -> Waiting:
 
 @scalar("pg_advisory_unlock_all()", context=True, blocking=True)
 def pg_advisory_unlock_all(context: Context) -> Generator[float, None, str]:
-    yield from context.system.release_advisory_locks()
+    yield from ()
+    context.system.release_advisory_locks()
     return ""

@@ -647,7 +647,7 @@ def test_a_stalled_main_process_keeps_the_locks(pause_seconds: int) -> None:
                 assert not waiting.done()
         waiting.result()
         assert value(each[0], "SELECT n FROM held") == 2
-        assert "now manages the row locks" not in node.log.read_text()[logged:]
+        assert "now coordinates" not in node.log.read_text()[logged:]
 
 
 @pytest.mark.release

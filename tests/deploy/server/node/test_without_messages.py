@@ -95,33 +95,26 @@ def test_corruption_that_a_secondary_process_finds_stops_the_node() -> None:
         assert "secondary process 1 found corruption" in node.log.read_text()
 
 
-@contextmanager
-def joint_node(off: str = "") -> Iterator[Server]:
-    started = Server(processes="3", optimizations_off=off)
-    started.module = "tests.joint_leases"
+@pytest.fixture(scope="module")
+def node() -> Iterator[Server]:
+    started = Server(processes="3")
+    started.module = "tests.long_timeouts"
     with started:
         yield started
         assert "Traceback" not in started.log.read_text()
 
 
-@pytest.fixture(scope="module")
-def node() -> Iterator[Server]:
-    with joint_node() as started:
-        yield started
-
-
-@pytest.mark.parametrize("off", ["", pytest.param("row_claims", marks=pytest.mark.release)])
-def test_row_claims(node: Server, off: str) -> None:
+def test_processes_lock_their_own_rows_alone_and_wait_for_each_other(node: Server) -> None:
     add = "UPDATE claimed SET n = n + 1 WHERE id = %s"
-    with joint_node(off) if off else nullcontext(node) as node, sessions(node) as each, ThreadPoolExecutor() as pool:
+    with sessions(node) as each, ThreadPoolExecutor() as pool:
         main, first, second = each
         main.execute("CREATE TABLE claimed (id int PRIMARY KEY, n int)")
         main.execute("INSERT INTO claimed SELECT generate_series(0, 2), 0")
-        for one in (first, second):
-            one.execute(add, [0])
+        for number in (1, 2):
+            each[number].execute(f"BEGIN; UPDATE claimed SET n = n + 1 WHERE id = {number}; ROLLBACK".encode())
         for number in (1, 2):
             each[number].execute(f"BEGIN; SELECT n FROM claimed WHERE id = {number}".encode())
-        with nullcontext() if off else stopped(node.pid):
+        with stopped(node.pid):
             first.execute(add, [1])
             second.execute(add, [2])
         waits = []

@@ -6,8 +6,8 @@
 
 These locks only keep transactions from failing with conflicts; correctness never depends on them.
 The journal adjudicates every transaction at COMMIT regardless. Locks are kept in memory and are lost when the node
-stops. In a region with several SQL nodes, one node's table serves them all (`frontend.transaction.remote_locks`). A
-further table serves the regions of a cluster (`frontend.transaction.cross_region_locks`).
+stops. `LockTable` is the one interface that sessions use, and all that a single process needs. A node with peers has
+the subclass in `frontend.locks.cluster_table`.
 
 **Strengths** 1 to 4 are PostgreSQL's four row lock modes. Two locks conflict if their strengths add up to 5 or more. A
 holder's strength is derived from its writes and row locks, so there is no second record to keep consistent.
@@ -19,9 +19,10 @@ on the newest committed data (`frontend.session.state.retry`).
 **Upgrades.** A transaction that already has a weaker lock on the key waits only for the other holders, because the
 waiters may be waiting for it. As in PostgreSQL, they queue behind it for a relation, but not for a row.
 
-**Relations** have PostgreSQL's table-level modes (`frontend.transaction.lock_modes`). A statement that writes takes ROW
+**Relations** have PostgreSQL's table-level modes (`frontend.locks.modes`). A statement that writes takes ROW
 EXCLUSIVE, which is in `shares`, on all relations that it uses. ACCESS EXCLUSIVE is in `held`, and the other modes are
-in `table_modes`. A request waits only for the holders and earlier requests that it conflicts with.
+in `table_modes`. A request waits only for the holders and earlier requests that it conflicts with. An advisory lock is
+a SHARE or EXCLUSIVE lock of this kind, on a number that no relation has.
 
 Hot path: an uncontended lock is one store into `held`, which `Transaction.put` performs inline.
 """
@@ -29,13 +30,14 @@ Hot path: an uncontended lock is one store into `held`, which `Transaction.put` 
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterator, Mapping
+from dataclasses import dataclass, field
 from itertools import islice
 from typing import Protocol
 
 from frontend.errors import SqlError
-from frontend.transaction.lock_modes import ACCESS_EXCLUSIVE, CONFLICTS, ROW_EXCLUSIVE
-from journal.event import RELATION_BYTES, LockStrength, WriteKind
+from frontend.locks.modes import ACCESS_EXCLUSIVE, CONFLICTS, ROW_EXCLUSIVE
+from journal.event import LockStrength, WriteKind
 from storage.encoding.keys import TEMPORARY_KEYS
 
 LOOK, KEY_SHARE, SHARE, NO_KEY_UPDATE, UPDATE = range(5)
@@ -46,8 +48,22 @@ LOOK only waits for the key's current writer to finish, to learn if the key exis
 
 EXCLUDING_SUM = 5
 
-CLAUSE, SKIPS = 512, 1024
-"""Flags that a locking clause, and its SKIP LOCKED, add to a strength for a table that `spans_regions`."""
+STRENGTH_MASK = 15
+PROBE, WRITTEN, QUEUES, SKIPS, NEW, GUARDED, NEAR = (16 << number for number in range(7))
+"""Flags that a request may add to its strength, in a table that `is_partial`.
+
+PROBE only checks for a conflict and takes no lock. With WRITTEN, only a holder that has written the key conflicts.
+QUEUES waits for the lock instead of being refused. SKIPS is for SKIP LOCKED. NEW and GUARDED are the two kinds of
+inserts (`frontend.locks.cluster_table`). NEAR ignores other regions, as an optimistic transaction does.
+"""
+
+NEW_KINDS = frozenset({int(WriteKind.INSERT), int(WriteKind.UNIQUE_PUT)})
+"""The checked writes of keys that did not exist."""
+
+FIRST_ADVISORY_KEY = 1 << 104
+
+QUEUED_ROUND_TRIPS = 6
+"""A request that must not hold up a table's writers for long stays queued for this many `round_trip_seconds` more."""
 
 _WRITE_LOCK_STRENGTHS: dict[int, int] = {
     WriteKind.INSERT: UPDATE,
@@ -74,14 +90,31 @@ LOCKS_MAX = 50_000
 A concurrent insert of an unlocked key is detected at COMMIT instead.
 """
 
-_FEW_KEYS = 100  # Locking this many one by one costs less than ending a joint lease.
-
 LockKey = bytes | int
-"""The target of a lock: a storage key or a relation OID."""
+"""The target of a lock: a storage key, a relation OID, or the number of an advisory lock."""
+
+
+@dataclass(slots=True)
+class RemoteRequests:
+    """What a transaction needs of other nodes.
+
+    Attributes:
+        pending: The requests that await `LockTable.confirm`, as an ordered set.
+        locked: Requests of the running SKIP LOCKED that another node would refuse.
+        arbiters: The keys that ON CONFLICT has not found.
+        guards_all: Whether every insert is GUARDED.
+        has_asked: Whether the running statement has lacked a token, so that it may have missed a lock's holder.
+    """
+
+    pending: dict[tuple[LockKey, int], None] = field(default_factory=dict)
+    locked: set[tuple[LockKey, int]] = field(default_factory=set)
+    arbiters: set[bytes] = field(default_factory=set)
+    guards_all: bool = False
+    has_asked: bool = False
 
 
 class LockOwner(Protocol):
-    """The parts of a transaction that the lock table uses."""
+    """The parts of a transaction, or of a session's advisory locks, that the lock table uses."""
 
     locked_keys: list[LockKey]
     """The keys that the transaction has locked, in order of acquisition. May contain duplicates.
@@ -89,10 +122,17 @@ class LockOwner(Protocol):
     A lock in `table_modes` is listed as ~(OID * 16 + mode), so that ROLLBACK TO releases exactly the later modes.
     """
     waiter: Waiter | None
-    proposed: bool
+    remote_requests: RemoteRequests | None
 
     @property
     def txid(self) -> int: ...
+
+    @property
+    def survives_errors(self) -> bool:
+        """Check whether the transaction could go on after a statement has failed."""
+
+    def timed_for_regions(self, wake: Callable[[], object]) -> Callable[[], object]:
+        """Begin a wait for another region, and return a function that ends it and calls `wake`."""
 
     @property
     def writes(self) -> Mapping[bytes, tuple[bytes, int]]: ...
@@ -141,16 +181,20 @@ def concurrent_update(detail: str | None = None) -> SqlError:
 
 
 class Waiter:
-    """One transaction's entry in the wait queue of one key. Only a wait on another node can end `is_deadlocked`."""
+    """One transaction's entry in the wait queue of one key."""
 
-    __slots__ = ("is_deadlocked", "is_granted", "is_upgrade", "key", "strength", "transaction", "wake")
+    __slots__ = ("is_granted", "is_upgrade", "key", "strength", "transaction", "wake")
 
     def __init__(self, busy: LockConflict, transaction: LockOwner, wake: Callable[[], object]) -> None:
         self.key = busy.key
         self.strength = busy.strength
         self.transaction = transaction
         self.wake = wake
-        self.is_granted = self.is_deadlocked = self.is_upgrade = False
+        self.is_granted = self.is_upgrade = False
+
+    def lacks_tokens(self) -> bool:
+        """Check whether another node must agree before the lock is granted."""
+        return False
 
     def waits_behind(self, earlier: Waiter) -> bool:
         """Check whether this waiter must wait for one that is ahead of it in the queue."""
@@ -160,17 +204,12 @@ class Waiter:
 
 
 class LockTable:
-    """The row and relation locks of one node, or of a region if the node is its lock manager.
+    """The row, relation and advisory locks of one node.
 
     Attributes:
-        is_remote: Whether a lock is certain only after `confirm`, as in a `RemoteLocks`.
-        spans_regions: Whether this is a `CrossRegionLocks`.
-        is_partial: Whether other transactions may have row locks that are not in `held` and `shares`. Code that reads
-            those must then call `take` or `probe` first.
-        leased_rows: The storage IDs whose row locks another node grants (`frontend.transaction.lock_leases`).
-        recall: Set while other nodes have leases. Returns once all locks that may conflict with the given key and
-            strength are in this table. It may suspend the caller, and raises `MustRetry` if it cannot.
-            One of `leased_rows` as the key ends that lease.
+        is_partial: Whether other nodes may have locks too. A request is then certain only after `confirm`, and code
+            that reads `held` and `shares` must also call `take` or `probe`.
+        round_trip_seconds: How long another region has last taken to answer, or 0.
         held: The exclusive holder of each key.
         shares: The shared holders of each key, with their strengths.
         table_modes: The other locks on each relation, as an ordered set of (holder, mode).
@@ -179,27 +218,26 @@ class LockTable:
         ask_node: Set only in a forked worker, whose lock table dates from the fork. Makes the node call `take` for the
             worker's transaction.
         waits_count: The number of lock waits since the node started, for monitoring. Includes advisory locks.
-        round_trips_count: How often the node's transactions have awaited an answer of another node's table.
+        round_trips_count, distant_round_trips_count: How often sessions have awaited other nodes, and other regions.
+        moves: For each table's storage ID, how often a session here has awaited another region for its rows.
         deadlocks: The number of deadlocks since the node started, by database OID. Includes advisory locks.
     """
 
     __slots__ = (
-        "ask_node", "deadlocks", "ended", "held", "is_partial", "is_remote", "leased_rows", "queues", "recall",
-        "round_trips_count", "shares", "table_modes", "waits_count",
+        "ask_node", "deadlocks", "distant_round_trips_count", "ended", "held", "is_partial", "moves", "queues",
+        "round_trip_seconds", "round_trips_count", "shares", "table_modes", "waits_count",
     )  # fmt: skip
-
-    spans_regions = False
 
     def __init__(self) -> None:
         self.held: dict[LockKey, LockOwner] = {}
         self.shares: dict[LockKey, dict[LockOwner, int]] = {}
         self.table_modes: dict[LockKey, dict[tuple[LockOwner, int], None]] = {}
         self.queues: dict[LockKey, deque[Waiter]] = {}
-        self.is_remote = self.is_partial = False
-        self.leased_rows: tuple[bytes, ...] = ()
-        self.recall: Callable[[LockKey, int, LockOwner], None] | None = None
+        self.is_partial = False
+        self.round_trip_seconds = 0.0
         self.ended: set[LockOwner] = set()
-        self.waits_count = self.round_trips_count = 0
+        self.waits_count = self.round_trips_count = self.distant_round_trips_count = 0
+        self.moves: Counter[int] = Counter()
         self.deadlocks: Counter[int] = Counter()
         self.ask_node: Callable[[LockKey, int], bool] | None = None
 
@@ -230,7 +268,6 @@ class LockTable:
 
     def is_blocked(self, key: LockKey, transaction: LockOwner, strength: int) -> bool:
         """Check whether another transaction's lock on `key` conflicts with a lock of this strength."""
-        self.probe(key, transaction, strength)
         return bool(self.blockers(key, transaction, strength))
 
     def is_awaited(self, transaction: LockOwner) -> bool:
@@ -247,8 +284,6 @@ class LockTable:
         A new relation lock also fails if it conflicts with a queued request. A row lock bypasses the queue, as in
         PostgreSQL: applications whose transactions only share rows rely on never waiting for each other.
         """
-        if self.recall is not None:
-            self.recall(key, strength, transaction)
         if self.blockers(key, transaction, strength):
             return False
         queue = self.queues.get(key) if isinstance(key, int) else None
@@ -290,34 +325,33 @@ class LockTable:
             transaction.locked_keys.append(key)
             sharers[transaction] = KEY_SHARE
 
+    def require_for_write(self, key: bytes, transaction: LockOwner, kind: int) -> None:
+        """Acquire the lock for a write of this WriteKind, or raise `LockConflict`."""
+        self.require(key, transaction, STRENGTH_OF_KIND[kind])
+
+    def require_new_keys(self, keys: list[bytes], transaction: LockOwner) -> None:
+        """Lock a batch of new keys. Beyond `LOCKS_MAX` writes, only check that no other transaction has locked them."""
+        if not all(table.keys().isdisjoint(keys) for table in (self.held, self.shares, self.queues)):
+            for key in keys:
+                if not LockTable.take(self, key, transaction, UPDATE):
+                    raise LockConflict(key, UPDATE)
+        elif len(transaction.writes) < LOCKS_MAX:
+            transaction.locked_keys.extend(keys)
+            self.held.update(dict.fromkeys(keys, transaction))
+
     def probe(self, key: LockKey, transaction: LockOwner, strength: int, *, if_written: bool = False) -> None:
-        """Make `confirm` check for a conflicting lock. Callers look into a local table themselves, after this call.
+        """Make `confirm` check for a conflicting lock at other nodes. Callers look into this table themselves.
 
         Args:
             if_written: Only a holder that has written the key conflicts.
         """
-        if self.recall is not None:
-            self.recall(key, strength, transaction)
 
     def confirm(self, transaction: LockOwner) -> None:
-        """Raise `LockConflict` unless the transaction has all locks that it requested, as it does in a local table."""
+        """Raise `LockConflict` unless the transaction has all locks that it requested, as it has on a single node."""
 
     def confirming(self, transaction: LockOwner, wake: Callable[[], object]) -> Generator[None, None, None]:
         """Do what `confirm` does without a task: yield whenever the caller must wait until `wake` is called."""
         yield from ()
-
-    @property
-    def has_leases(self) -> bool:
-        """Check whether this table `is_remote`, but may confirm locks without a message."""
-        return False
-
-    def confirm_by_lease(self, transaction: LockOwner) -> bool:
-        """Do what `confirm` does if that needs no message. Otherwise return False."""
-        return True
-
-    def for_new_keys(self, keys: Iterable[bytes]) -> LockTable:
-        """Return the table in which `lock_new_keys` locks these keys."""
-        return self
 
     def taken_since(self, start: int, transaction: LockOwner, batch_size: int) -> Iterator[list[tuple[LockKey, int]]]:
         """Yield batches of (key, strength) for the locks after the first `start` that the transaction still holds."""
@@ -406,12 +440,16 @@ class LockTable:
         queue.insert(sum(each.is_upgrade for each in queue) if waiter.is_upgrade else len(queue), waiter)
         transaction.waiter = waiter
         self.waits_count += 1
-        while transaction.locked_keys and self._is_deadlocked(transaction):
+        self._end_deadlock(waiter)
+        waiter.wake = wake
+        return waiter
+
+    def _end_deadlock(self, waiter: Waiter) -> None:
+        """Raise 40P01 if a new waiter closes a cycle in this table that reordering a queue cannot break."""
+        while waiter.transaction.locked_keys and self._is_deadlocked(waiter.transaction):
             if not self._grant_out_of_order():
                 self.cancel_wait(waiter)
                 raise SqlError("40P01", "deadlock detected")
-        waiter.wake = wake
-        return waiter
 
     def _grant_out_of_order(self) -> bool:
         """Grant a deadlocked request for a relation that waits only behind other requests, or return False."""
@@ -419,13 +457,18 @@ class LockTable:
             owner = waiter.transaction
             if (
                 owner.locked_keys
+                and not waiter.is_upgrade
                 and not self.blockers(waiter.key, owner, waiter.strength)
                 and self._is_deadlocked(owner)
             ):
-                waiter.is_upgrade = True
-                self._advance(waiter.key)
+                self.promote(waiter)
                 return True
         return False
+
+    def promote(self, waiter: Waiter) -> None:
+        """Let a waiter pass the other waiters, which would otherwise deadlock with it."""
+        waiter.is_upgrade = True
+        self._advance(waiter.key)
 
     def cancel_wait(self, waiter: Waiter) -> None:
         """Remove a waiter from its queue, for example after a cancel request or a timeout."""
@@ -507,19 +550,14 @@ class LockTable:
         if key in self.queues:
             self._advance(key)
 
-    def replace(self, key: LockKey, transaction: LockOwner, strengths: list[int]) -> None:
-        """Replace a transaction's locks on `key`, ahead of all waiters. Omit those that conflict with a holder."""
-        if self.held.get(key) is transaction:
-            del self.held[key]
-        if (sharers := self.shares.get(key)) is not None and sharers.pop(transaction, 0) and not sharers:
-            del self.shares[key]
-        if isinstance(key, int):
-            for listed in [~(key * 16 + mode) for mode in self.modes_of(key, transaction)]:
-                transaction.locked_keys.remove(listed)
-                self._release_mode(listed, transaction)
-        for strength in sorted(strengths, key=UPDATE.__eq__):
-            if not self.blockers(key, transaction, strength):
-                self._give(key, transaction, strength)
+    def release_advisory(self, key: int, owner: LockOwner, mode: int) -> None:
+        """Release one advisory lock."""
+        listed = ~(key * 16 + mode)
+        if owner.locked_keys[-1] == listed:  # Many locks are released in reverse order, which needs no search.
+            owner.locked_keys.pop()
+        else:
+            owner.locked_keys.remove(listed)
+        self._release_mode(listed, owner)
         if key in self.queues:
             self._advance(key)
 
@@ -553,7 +591,7 @@ class LockTable:
             is_behind = any(map(waiter.waits_behind, blocked.values()))
             if is_behind and isinstance(key, bytes):
                 return
-            if is_behind or self.blockers(key, waiter.transaction, waiter.strength):
+            if is_behind or self.blockers(key, waiter.transaction, waiter.strength) or waiter.lacks_tokens():
                 blocked[waiter.strength] = waiter
                 place += 1
                 continue
@@ -583,34 +621,3 @@ def keys_needing_locks(entries: Mapping[bytes, tuple[bytes, int]]) -> list[bytes
     """Return the keys among these writes that need a lock."""
     strengths = STRENGTH_OF_KIND
     return [key for key, (_, kind) in entries.items() if strengths[kind] and key < TEMPORARY_KEYS]
-
-
-def lock_new_keys(lock_manager: LockTable, transaction: LockOwner, entries: dict[bytes, tuple[bytes, int]]) -> None:
-    """Lock a batch of new keys. Beyond `LOCKS_MAX` writes, only check that no other transaction has locked them."""
-    keys = keys_needing_locks(entries)
-    lock_manager = lock_manager.for_new_keys(keys)
-
-    # Another node grants the row locks of a leased table. A few keys are requested from it one by one. For more, it is
-    # cheaper to end the lease, which a probe of the table's storage ID does.
-    while (leased := lock_manager.leased_rows) and (key := next((one for one in keys if one.startswith(leased)), b"")):
-        if len(keys) <= _FEW_KEYS and len(transaction.writes) < LOCKS_MAX:
-            for key in keys:
-                lock_manager.require(key, transaction, UPDATE)
-            return
-        lock_manager.probe(key[:RELATION_BYTES], transaction, UPDATE)
-
-    # A remote table cannot be inspected, so each key needs a request. In a local one, usually no other transaction
-    # holds or awaits any of the keys, and they are all taken in one step.
-    if lock_manager.is_remote:
-        if len(transaction.writes) >= LOCKS_MAX:
-            for key in keys:
-                lock_manager.probe(key, transaction, UPDATE)
-            return
-    elif all(table.keys().isdisjoint(keys) for table in (lock_manager.held, lock_manager.shares, lock_manager.queues)):
-        if len(transaction.writes) < LOCKS_MAX:
-            transaction.locked_keys.extend(keys)
-            lock_manager.held.update(dict.fromkeys(keys, transaction))
-        return
-
-    for key in keys:
-        lock_manager.require(key, transaction, UPDATE)

@@ -1,6 +1,6 @@
 """PostgreSQL's table-level lock modes, and which of them conflict.
 
-In the lock table, a mode is the strength of a lock on a relation's OID (`frontend.transaction.locks`). ROW EXCLUSIVE
+In the lock table, a mode is the strength of a lock on a relation's OID (`frontend.locks.table`). ROW EXCLUSIVE
 and ACCESS EXCLUSIVE have the numbers of the weakest and the strongest row lock, so that they can use the same code.
 """
 

@@ -1,0 +1,67 @@
+"""The connection between a node's lock table (`frontend.locks`), its links to other nodes, and its journal."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from frontend.locks.cluster_table import ClusterLockTable
+from frontend.locks.frontier import ViewFrontier
+from frontend.locks.takeovers import Takeovers
+
+if TYPE_CHECKING:
+    from frontend.services.backend import Backend
+
+
+class ClusterLocks:
+    """The locks of a node that may share its journal with others. The owner calls `maintain` once a second."""
+
+    def __init__(self, backend: Backend) -> None:
+        region, monotonic = backend.region, backend.monotonic
+        self._backend = backend
+        self._frontier = ViewFrontier(backend.view, monotonic, backend.hurry)
+        self.table = ClusterLockTable(region.name, region.label, self._frontier, monotonic, region.wall_us)
+        self.takeovers = Takeovers(
+            backend.view, backend.journal.propose, backend.next_transaction_id, monotonic, self._on_takeover
+        )
+        self._known_names: set[str] = set()
+        self.table.peers.serve(region.serve)
+        self.table.peers.catch_up = self._catch_up
+        self.table.on_peer_change = self._check_missing_nodes
+        region.on_change = self._follow_links
+
+    def maintain(self, *, has_quorum: bool) -> None:
+        """End the waits and the leases that have timed out."""
+        region = self._backend.region
+        self._frontier.check()
+        self._known_names = region.known_names()
+        self._check_missing_nodes()
+        self.table.peers.probes = not region.fixed_coordinator
+        self.table.peers.forget_ended(region.expected_names())
+
+        # The processes of a single node cannot be cut off from each other.
+        self.takeovers.maintain(has_quorum=has_quorum or bool(region.fixed_coordinator))
+
+    def _follow_links(self) -> None:
+        region = self._backend.region
+        self._known_names |= {*region.links, *region.distant_links, *region.sought}
+        self.table.peers.update(region.lock_links(), region.sought)
+        self._check_missing_nodes()
+
+    def _check_missing_nodes(self) -> None:
+        """Decide whether advisory locks need takeovers. A node of version 0.2.0 ignores those, so it does not count."""
+        region = self._backend.region
+        linked = {name for name, peer in self.table.peers.by_name.items() if peer.link is not None}
+        older = {*region.links, *region.distant_links} - region.lock_links().keys()
+        self.takeovers.is_needed = not self._known_names <= linked | older
+
+    def _catch_up(self, callback: Callable[[], None]) -> None:
+        reads = self._backend.reads
+        if reads.waits:
+            reads.barrier(lambda _: callback())
+        else:
+            callback()
+
+    def _on_takeover(self) -> None:
+        asyncio.get_running_loop().call_soon(self.table.give_back_advisory_tokens)

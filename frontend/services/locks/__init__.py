@@ -1,1 +1,0 @@
-"""Advisory locks, and the row locks of the region's other nodes."""
