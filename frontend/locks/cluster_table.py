@@ -9,10 +9,10 @@ A statement thus takes its locks in the same order as on a single node, but asks
 and SKIP LOCKED ask immediately, because the answer decides what the statement does next. A statement that runs in a
 message handler cannot wait, and is retried in a task if it lacks a token.
 
-**Inserts.** A duplicate key normally aborts its transaction, so it does not matter whether the INSERT or the COMMIT
-finds it, and all nodes may insert together. The tokens for the new row are requested in the background, and are here
+**Inserts.** A duplicate key normally aborts its transaction, so it matters little whether the INSERT or the COMMIT
+finds it, and all regions may insert together. The tokens for the new row are requested in the background, and are here
 when the transaction has committed. An insert is `GUARDED` if the transaction would survive a duplicate: with ON
-CONFLICT, or under a savepoint. It needs all tokens for its key first, so no other node inserts that key meanwhile.
+CONFLICT, or under a savepoint. It needs all tokens for its key first, so no other region inserts that key meanwhile.
 """
 
 from __future__ import annotations
@@ -146,8 +146,8 @@ class ClusterLockTable(TokenTable):
     def _has_tokens_for_all(self, keys: list[bytes], request: int) -> bool:
         for _, group in groupby(sorted(keys), key=lambda key: key[:PREFIX_LENGTH]):
             index = list(group)
-            mode = mode_of(index[0], request)
             for peer in self.peers.by_name.values():
+                mode = mode_of(index[0], peer.adapt(request))
                 if not peer.tokens.has_between(index[0], index[-1], peer.row_bits.needed[mode]):
                     return False
         return True
@@ -331,7 +331,8 @@ class ClusterLockTable(TokenTable):
         is_upgrade = self.has(target, transaction) and (isinstance(target, bytes) or target in self.queues)
         for peer, wanted in ask.awaited.items():
             if peer.link is not None:
-                needed, others = (first, wanted[1:]) if wanted[0] is first else (None, wanted)
+                adapted = [(key, peer.adapt(request)) for key, request in wanted]
+                needed, others = (adapted[0], adapted[1:]) if wanted[0] is first else (None, adapted)
                 peer.link.send(ASK, Ask(number, ask.order[0], needed, others, 0, is_upgrade))
 
         if self._count_round_trip(ask.key, ask.awaited):

@@ -19,6 +19,7 @@ from weakref import WeakSet
 
 from frontend.locks.frontier import ViewFrontier
 from frontend.locks.messages import ANSWER, ASK, OPEN, WITHDRAW, Answer, Ask
+from frontend.locks.table import NEAR, NEW
 from frontend.locks.tokens import (
     ADVISORY_KEYS,
     ALL_TOKENS,
@@ -29,6 +30,7 @@ from frontend.locks.tokens import (
     Span,
     TokenBits,
     TokenMap,
+    mode_of,
 )
 from journal.channel import Channel, Reply
 
@@ -73,9 +75,13 @@ class Peer:
         """Return the meaning of the tokens for a token key."""
         return self.row_bits if key < INTEGER_KEYS else self.relation_bits
 
-    def allows(self, key: bytes, mode: int) -> bool:
-        """Check whether this node may grant a mode without asking that one. Hot path."""
-        needed = (self.row_bits if key < INTEGER_KEYS else self.relation_bits).needed[mode]
+    def adapt(self, request: int) -> int:
+        """Return a request as it concerns this peer. Asking within a region is cheap, so inserts wait there."""
+        return request if self.is_distant or request & NEAR else request & ~NEW
+
+    def allows(self, key: bytes, request: int) -> bool:
+        """Check whether this node may grant a request for a token key without asking that one. Hot path."""
+        needed = self.bits(key).needed[mode_of(key, self.adapt(request))]
         return self.tokens.at(key) & needed == needed
 
 

@@ -183,11 +183,10 @@ class TokenTable(LockTable):
 
     def _lacking(self, key: bytes, request: int) -> list[Peer]:
         """Return the peers that must be asked before a request for this token key is granted. Hot path."""
-        mode = mode_of(key, request)
         return [
             peer
             for peer in self.peers.by_name.values()
-            if not peer.allows(key, mode) and not (peer.is_distant and request & NEAR)
+            if not peer.allows(key, request) and not (peer.is_distant and request & NEAR)
         ]
 
     def _next_order(self) -> Order:
@@ -234,7 +233,7 @@ class TokenTable(LockTable):
             number = waiter.asked[peer] = next(self._numbers)
             self._asking_waiters[number] = waiter
             if peer.link is not None:
-                first = key, waiter.request | QUEUES
+                first = key, peer.adapt(waiter.request) | QUEUES
                 peer.link.send(ASK, Ask(number, waiter.order[0], first, [], process_id, waiter.is_upgrade))
 
         if self._count_round_trip(key, peers) and waiter.on_distant is not None:
@@ -323,7 +322,7 @@ class TokenTable(LockTable):
             # The tokens for a row that was inserted just now can arrive while its next transaction asks for them.
             for number, ask in list(self._asks.items()):
                 wanted = ask.awaited.get(peer)
-                if wanted and all(peer.allows(key, mode_of(key, request)) for key, request in wanted):
+                if wanted and all(peer.allows(key, request) for key, request in wanted):
                     del ask.awaited[peer]
                     self._finish_if_answered(number, ask)
 

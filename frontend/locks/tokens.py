@@ -34,7 +34,7 @@ from frontend.locks.table import (
 from storage.encoding.keys import PREFIX_LENGTH, successor
 
 INSERT, GUARDED_INSERT = 5, 6
-"""The modes of a key that does not exist yet. All nodes may INSERT together, because COMMIT finds a duplicate."""
+"""The modes of a key that does not exist yet. All regions may INSERT together, because COMMIT finds a duplicate."""
 
 INTEGER_KEYS = b"\xff" * (PREFIX_LENGTH - 1)
 ADVISORY_KEYS = INTEGER_KEYS + b"\1"

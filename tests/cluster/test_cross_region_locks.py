@@ -187,7 +187,9 @@ def test_the_first_conflict_waits_and_both_commit(sessions: Sessions, statements
     assert value(sessions.far, "SELECT v FROM t WHERE id = 1") == 2
 
 
-@pytest.mark.parametrize("then", ["COMMIT", "SELECT 1", "DO $$ BEGIN PERFORM 1; EXCEPTION WHEN OTHERS THEN END $$"])
+@pytest.mark.parametrize(
+    "then", ["COMMIT", "SELECT FROM u; COMMIT", "DO $$ BEGIN PERFORM 1; EXCEPTION WHEN OTHERS THEN END $$; COMMIT"]
+)
 def test_the_second_of_two_plain_inserts_gets_a_unique_violation(sessions: Sessions, then: str) -> None:
     for session in (sessions.near, sessions.far) * 2:
         session.execute("INSERT INTO u SELECT max(id) + 1 FROM u")
