@@ -242,7 +242,11 @@ def test_only_a_read_of_the_written_row_waits_and_the_wait_is_reported(regions: 
         if (waited_ms := waits_ms(n)[cause]) > 1:
             break
     assert value(regions.near, f"SELECT sum({cause}_ms) FROM sys.statements") > waited_ms - 0.01
-    assert value(regions.far, "EXPLAIN (ANALYZE, FORMAT JSON) TABLE child FOR SHARE")[0]["Region Waits"]["lock"] > 0
+    regions.near.execute("SELECT pg_advisory_xact_lock(1)")
+    assert (
+        value(regions.far, "EXPLAIN (ANALYZE, FORMAT JSON) SELECT pg_advisory_xact_lock(1)")[0]["Region Waits"]["lock"]
+        > 0
+    )
     assert regions.near.execute("EXPLAIN ANALYZE SELECT 1").fetchall()[-1][0].startswith("Region Waits: read_barrier=")
 
 

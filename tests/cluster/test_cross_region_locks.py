@@ -271,6 +271,20 @@ def test_skip_locked_takes_a_batch_in_one_round_trip(sessions: Sessions, strengt
     assert sessions.far.execute("SELECT FROM t FOR UPDATE SKIP LOCKED").rowcount == 9
 
 
+@pytest.mark.parametrize("level", ["READ COMMITTED", "REPEATABLE READ"])
+def test_table_locks_exclude_each_other_at_every_level(sessions: Sessions, level: str) -> None:
+    """Ecto uses such locks when two deployments run migrations concurrently."""
+    begin = f"BEGIN ISOLATION LEVEL {level}"
+    sessions.near.execute(f"{begin}; LOCK t IN SHARE UPDATE EXCLUSIVE MODE")
+    with pytest.raises(errors.LockNotAvailable):
+        sessions.far.execute(f"{begin}; LOCK t IN SHARE UPDATE EXCLUSIVE MODE NOWAIT")
+    waiting = sessions.blocked(sessions.far, f"ROLLBACK; {begin}; LOCK t IN SHARE ROW EXCLUSIVE MODE")
+    sessions.near.execute(f"{ADD}; COMMIT")
+    waiting.result()
+    assert value(sessions.far, f"{ADD} RETURNING v") == 2
+    sessions.far.execute("COMMIT")
+
+
 def test_optimistic_transactions_ask_no_other_region(sessions: Sessions) -> None:
     sessions.near.execute("BEGIN; SELECT FROM t FOR UPDATE")
     for level in ("REPEATABLE READ", "SERIALIZABLE"):

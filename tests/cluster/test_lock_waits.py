@@ -215,26 +215,6 @@ def test_a_lock_level_is_a_conflict_check_for_other_regions(
     here.execute("ROLLBACK")
 
 
-def test_conflicting_table_locks_are_serialized_across_regions(here_and_there: tuple[Connection, Connection]) -> None:
-    """Ecto uses such locks when two deployments run migrations concurrently."""
-    here, there = here_and_there
-    here.execute("BEGIN")
-    here.execute("LOCK TABLE t IN SHARE UPDATE EXCLUSIVE MODE")
-    with pytest.raises(errors.LockNotAvailable):
-        there.execute("BEGIN; LOCK TABLE t IN SHARE UPDATE EXCLUSIVE MODE NOWAIT")
-    there.execute("ROLLBACK")
-    with ThreadPoolExecutor(1) as pool:
-        there.execute("BEGIN")
-        done = pool.submit(there.execute, "LOCK TABLE t IN SHARE ROW EXCLUSIVE MODE")
-        waits = "SELECT count(*) FROM pg_locks WHERE relation = 't'::regclass AND NOT granted"
-        eventually(lambda: value(here, waits) == 1)
-        here.execute("UPDATE t SET v = 7")
-        here.execute("COMMIT")
-        done.result()
-        assert value(there, "UPDATE t SET v = v + 1 RETURNING v") == 8
-        there.execute("COMMIT")
-
-
 def test_retried_statement_starts_from_the_original_session_state(
     cluster: LocalCluster, here_and_there: tuple[Connection, Connection]
 ) -> None:
@@ -259,7 +239,7 @@ def test_retried_statement_starts_from_the_original_session_state(
 @pytest.mark.parametrize("nested", ["nothing", "the write", "the wait", "both"])
 @pytest.mark.parametrize("begin", ["SELECT", "BEGIN"])
 def test_do_block_is_retried_after_a_conflict(
-    here_and_there: tuple[Connection, Connection], begin: str, nested: str
+    cluster: LocalCluster, here_and_there: tuple[Connection, Connection], begin: str, nested: str
 ) -> None:
     """Another region updates the row while the DO block waits for an advisory lock.
 
@@ -268,7 +248,6 @@ def test_do_block_is_retried_after_a_conflict(
     """
     here, there = here_and_there
     here.execute("SET my.runs = 0")
-    there.execute("SELECT pg_advisory_lock(7)")
     write = """EXECUTE 'PREPARE once AS SELECT 1';
         PERFORM set_config('my.runs', (current_setting('my.runs')::int + 1)::text, false);
         UPDATE t SET v = v + 1 WHERE id = 1;"""
@@ -282,12 +261,13 @@ def test_do_block_is_retried_after_a_conflict(
     }[nested]
     body = f"DO $$ BEGIN {statements} EXCEPTION WHEN OTHERS THEN RAISE 'caught'; END $$"
     here.execute(begin.encode())
-    with ThreadPoolExecutor(1) as pool:
+    with ThreadPoolExecutor(1) as pool, connect(cluster, full_nodes(cluster)[0]) as holder:
+        holder.execute("SELECT pg_advisory_lock(7)")
         done = pool.submit(here.execute, body.encode())
-        while not done.done() and not value(there, "SELECT count(*) FROM pg_locks WHERE objid = 7 AND NOT granted"):
+        while not done.done() and not value(holder, "SELECT count(*) FROM pg_locks WHERE objid = 7 AND NOT granted"):
             time.sleep(0.005)
         there.execute("UPDATE t SET v = v + 10 WHERE id = 1")
-        there.execute("SELECT pg_advisory_unlock(7)")
+        holder.execute("SELECT pg_advisory_unlock(7)")
         done.result()
     here.execute("COMMIT")
     assert (value(here, "SELECT v FROM t WHERE id = 1"), value(here, "SHOW my.runs")) == (11, "1")
