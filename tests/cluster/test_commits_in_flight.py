@@ -16,7 +16,6 @@ import psycopg
 import pytest
 
 from deploy.server.sandbox.faults import Delay
-from frontend.services.locks.cluster_manager import MOVE_REQUESTS
 from tests.local_cluster import LocalCluster
 
 pytestmark = [pytest.mark.timeout(300), pytest.mark.xdist_group("commits_in_flight")]
@@ -116,9 +115,6 @@ def regions(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
         near_dsn, far_dsn = (dsns[cluster.node(name).region] for name in ("n1", "n2"))
         with psycopg.connect(near_dsn, autocommit=True) as near, psycopg.connect(far_dsn, autocommit=True) as far:
             near.execute(SCHEMA)
-            # Attract the lock manager, because the commit would arrive during a round trip for a lock.
-            near.execute(f"CREATE TABLE many AS SELECT generate_series(1, {2 * MOVE_REQUESTS})")
-            near.execute("TABLE many FOR SHARE NOWAIT")
             cluster.set_wan(dict.fromkeys([(0, 1), (0, 2)], Delay(out_us=1000, back_us=60_000)))
             time.sleep(1)
             yield Regions(near, far, itertools.count(2001), request.param != "switched off")
@@ -246,7 +242,11 @@ def test_only_a_read_of_the_written_row_waits_and_the_wait_is_reported(regions: 
         if (waited_ms := waits_ms(n)[cause]) > 1:
             break
     assert value(regions.near, f"SELECT sum({cause}_ms) FROM sys.statements") > waited_ms - 0.01
-    assert value(regions.far, "EXPLAIN (ANALYZE, FORMAT JSON) TABLE child FOR SHARE")[0]["Region Waits"]["lock"] > 0
+    regions.near.execute("SELECT pg_advisory_xact_lock(1)")
+    assert (
+        value(regions.far, "EXPLAIN (ANALYZE, FORMAT JSON) SELECT pg_advisory_xact_lock(1)")[0]["Region Waits"]["lock"]
+        > 0
+    )
     assert regions.near.execute("EXPLAIN ANALYZE SELECT 1").fetchall()[-1][0].startswith("Region Waits: read_barrier=")
 
 
