@@ -407,4 +407,4 @@ def _is_guarded(key: bytes, transaction: LockOwner) -> bool:
     if transaction.survives_errors or not FIRST_TABLE <= key < _LARGE_OBJECTS:
         return True
     requests = transaction.remote_requests
-    return requests is not None and (requests.guards_all or key in requests.arbiters)
+    return requests is not None and (requests.guards_all or key in requests.guarded)

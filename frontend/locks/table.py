@@ -101,14 +101,14 @@ class RemoteRequests:
     Attributes:
         pending: The requests that await `LockTable.confirm`, as an ordered set.
         locked: Requests of the running SKIP LOCKED that another node would refuse.
-        arbiters: The keys that ON CONFLICT has not found.
+        guarded: The new keys of ON CONFLICT and UPDATE, whose inserts are GUARDED.
         guards_all: Whether every insert is GUARDED.
         has_asked: Whether the running statement has lacked a token, so that it may have missed a lock's holder.
     """
 
     pending: dict[tuple[LockKey, int], None] = field(default_factory=dict)
     locked: set[tuple[LockKey, int]] = field(default_factory=set)
-    arbiters: set[bytes] = field(default_factory=set)
+    guarded: set[bytes] = field(default_factory=set)
     guards_all: bool = False
     has_asked: bool = False
 

@@ -209,11 +209,11 @@ class Transaction(Reader):
             return self.get(key)
         return self.meter.count_lookup(key, self.store.get_joined(key, self.snapshot))
 
-    def find(self, key: bytes, is_arbiter: bool = False) -> bytes | None:
+    def find(self, key: bytes, is_guarded: bool = False) -> bytes | None:
         """Return the visible value of `key`, or None, for a uniqueness check before writing the same key.
 
         Args:
-            is_arbiter: ON CONFLICT handles a duplicate of this key.
+            is_guarded: The write must wait for another region's insert of the key, as those of ON CONFLICT and UPDATE do.
 
         Raises:
             LockConflict: Another open transaction has written the key, or the row that the index entry points to.
@@ -228,9 +228,9 @@ class Transaction(Reader):
 
         # If the key does not exist, its insert meets the writers at other nodes.
         if found is None:
-            if is_arbiter and lock_manager.is_partial:
+            if is_guarded and lock_manager.is_partial:
                 self.remote_requests = self.remote_requests or RemoteRequests()
-                self.remote_requests.arbiters.add(key)
+                self.remote_requests.guarded.add(key)
             return None
         if lock_manager.is_partial:
             lock_manager.probe(key, self, locking.LOOK, if_written=True)
@@ -258,7 +258,7 @@ class Transaction(Reader):
         if lock_manager is not None and lock_manager.is_partial and self.takes_locks and row_key < TEMPORARY_KEYS:
             lock_manager.require(row_key, self, strength)  # `confirm` stops at the first conflicting request.
         try:
-            if self.find(key) is None:
+            if self.find(key, True) is None:
                 return False
         except LockConflict:
             assert lock_manager is not None

@@ -365,8 +365,8 @@ class SessionCommit:
 def _is_unguarded_insert(transaction: Transaction, key: bytes) -> bool:
     """Check whether a READ COMMITTED transaction has inserted a key, and would have failed if it had existed."""
     requests, written = transaction.remote_requests, transaction.writes.get(key)
-    is_arbiter = requests is not None and key in requests.arbiters
-    return transaction.is_read_committed and written is not None and written[1] in NEW_KINDS and not is_arbiter
+    is_guarded = requests is not None and key in requests.guarded
+    return transaction.is_read_committed and written is not None and written[1] in NEW_KINDS and not is_guarded
 
 
 def _verdict_of(busy: LockConflict) -> Verdict:

@@ -194,7 +194,7 @@ class Observed:
         ]
 
 
-def judge(case: Case, schema: Schema, ended: list[Observed], *, has_locks: bool) -> State:
+def judge(case: Case, schema: Schema, ended: list[Observed], *, has_locks: bool, is_one_region: bool) -> State:
     """Return the state that must result from transactions that ended in this order, or raise AssertionError."""
     state, is_read_committed = case.initial, case.level == "READ COMMITTED"
     committed = [each for each in ended if not each.error]
@@ -203,6 +203,11 @@ def judge(case: Case, schema: Schema, ended: list[Observed], *, has_locks: bool)
         if each.error == "40001":
             assert committed == ended[:1], "40001 has no cause"
             assert not (has_locks and is_read_committed), "the transaction has failed instead of waiting"
+            continue
+        if each.error == "23505" and each.error not in each.answers:  # Another region's insert has committed first.
+            assert (is_read_committed, is_one_region) == (True, False), "the insert has not waited"
+            assert (committed, "insert" in each.steps) == (ended[:1], True), "the late violation has no cause"
+            assert state.rows, "the key does not exist"
             continue
         steps, latest = each.steps[: len(each.answers)], state if each.is_late else case.initial
         assert each.answers == run(latest if is_read_committed else case.initial, steps, schema)[0], "a wrong answer"

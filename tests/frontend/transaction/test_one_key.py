@@ -199,7 +199,7 @@ def test_outcomes_are_those_that_the_level_allows(nodes: list[Server], name: str
             a, b = Session(here, schema, zero, case.a), Session(there, schema, zero, case.b)
             ended = play(case, a, b, monitor if has_locks and case.level == "READ COMMITTED" else None)
             try:
-                expected[zero] = judge(case, schema, ended, has_locks=has_locks)
+                expected[zero] = judge(case, schema, ended, has_locks=has_locks, is_one_region=len(nodes) == 1)
                 check_rows(a, expected[zero])
             except AssertionError as error:
                 failures[str(error).splitlines()[0]].append((case, ended))
