@@ -14,7 +14,7 @@ import logging
 import sys
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
+from contextlib import ExitStack, contextmanager, nullcontext
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from random import Random
@@ -32,6 +32,7 @@ from tests.simulation.checks import check_history, check_logs
 from tests.simulation.cluster import GEOGRAPHIES, Cluster, SimulatedNode
 from tests.simulation.history import History
 from tests.simulation.lists import LIST_SCHEMA, ListClient
+from tests.simulation.lock_checks import LockChecks
 from tests.simulation.loop import Process, SimulatedLoop, current_process
 from tests.simulation.members import require_removed_to_stop
 from tests.simulation.nemesis import Nemesis
@@ -41,7 +42,7 @@ from tests.simulation.real_disk import scratch_directory
 from tests.simulation.scale_out import ScaleOut
 from tests.simulation.shape import draw
 from tests.simulation.sql import Ledger, SqlClient
-from tests.simulation.sql_nodes import SqlNodes, checked_leases, virtual_slices
+from tests.simulation.sql_nodes import SqlNodes, virtual_slices
 from tests.simulation.workload import Client
 
 LIVENESS_SECONDS = 6.0
@@ -226,7 +227,7 @@ def _run_seed(seed: int, plan: Plan) -> Result:
     with deterministic_world(), virtual_slices(loop), _constants(seed, plan), files as directory:
         run = _Run(seed, plan, loop, Path(directory))
         try:
-            with nullcontext() if run.scale_out is None else run.scale_out.running(), run.checking_leases():
+            with nullcontext() if run.scale_out is None else run.scale_out.running(), run.lock_checks.installed():
                 return run.run()
         finally:
             run.close()
@@ -272,6 +273,7 @@ class _Run:
         if self._sql_nodes is not None:
             self._cluster.on_crashed = self._sql_nodes.crash
         self.scale_out = ScaleOut(self._cluster, directory) if plan.scale_out else None
+        self.lock_checks = LockChecks(self._history.violation, self._cluster.counts)
         self._nodes: dict[str, SimulatedNode] = {}  # those that have started
         loop.after_step = self._after_step
 
@@ -307,10 +309,6 @@ class _Run:
         counts = self._cluster.counts
         trace = self._trace.lines()
         return Result(self._seed, problems, trace, history, self._loop.steps, self._loop.time(), figures, counts)
-
-    def checking_leases(self) -> AbstractContextManager[None]:
-        """Return the context in which nodes that share their row locks must run."""
-        return checked_leases(self._cluster, self._history.violation) if self._plan.region else nullcontext()
 
     def close(self) -> None:
         """Release the real resources of the run."""
@@ -394,8 +392,7 @@ class _Run:
         if self._sql_nodes is None:
             self._problems += check_history(cluster.members[0], history)
         else:
-            if self._plan.region or cluster.shape.has_regions:
-                await asyncio.sleep(1.0)  # the last releases are still on their way to the lock manager
+            await self._check_locks()
             self._problems += self._sql_nodes.problems()
             await clients[0].judge()
 
@@ -423,6 +420,7 @@ class _Run:
         self._working = False
         await asyncio.wait(working)
         await cluster.wait_for(lambda: not scale_out.unsettled(), REPAIR_SECONDS, "the ranges do not settle")
+        await self._check_locks()
         await clients[0].judge()
         await consumer.finish(REPAIR_SECONDS)
         await cluster.wait_for(
@@ -430,6 +428,14 @@ class _Run:
         )
         with scale_out.replayed() as replayed:
             self._problems += scale_out.problems(replayed) + consumer.problems(replayed)
+
+    async def _check_locks(self) -> None:
+        """Check the lock tables after the clients have stopped. Background jobs may still lock a row now and then."""
+        deadline = self._loop.time() + REPAIR_SECONDS
+        await asyncio.sleep(1.0)  # the last tokens are still on their way
+        while self.lock_checks.leftovers() and self._loop.time() < deadline:
+            await asyncio.sleep(1.0)
+        self.lock_checks.check_end()
 
     def _agree(self) -> bool:
         """Check that all members are up, one is the leader, and all have applied its whole log."""

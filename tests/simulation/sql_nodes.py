@@ -12,12 +12,11 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 from random import Random
-from typing import Any, cast
 from unittest.mock import patch
 
 from rocksdict import Checkpoint
@@ -28,8 +27,8 @@ from frontend.offload.worker_pool import WorkerPool
 from frontend.services.backend import Backend
 from frontend.services.node_state import NodeOptions, Services
 from frontend.services.region import Region
+from frontend.session.protocol.deadlocks import DeadlockDetector
 from frontend.session.protocol.startup import open_session
-from frontend.transaction.remote_locks import TAKE, Answer, RemoteLocks
 from frontend.wire.cancellation import CancelRegistry
 from frontend.wire.codec.limits import WireLimits
 from frontend.wire.connection import PostgresConnection
@@ -40,7 +39,6 @@ from journal.event import Event
 from journal.remote.sql_node_services import SqlNodeServices
 from storage.comparison import compare
 from storage.view import StorageView
-from tests.eager_leases import EAGER
 from tests.indexes import index_differences
 from tests.simulation.cluster import Cluster, SimulatedNode
 from tests.simulation.loop import SimulatedLoop
@@ -61,35 +59,10 @@ def virtual_slices(loop: SimulatedLoop) -> Iterator[None]:
         patch("frontend.services.committer.LARGE_TRANSACTION_BYTES", LARGE_TRANSACTION_BYTES),
         patch("frontend.services.committer.UNCHANGED_BYTES_MIN", LARGE_TRANSACTION_BYTES),  # which must not be greater
         patch("frontend.services.committer.FRAGMENT_BYTES", FRAGMENT_BYTES),
-        patch.multiple("frontend.services.locks.cluster_manager", CALM_SECONDS=0.5, MOVE_REQUESTS=5),
         patch("frontend.services.jobs.index_builds.ROWS_MAX", 6),
         patch("frontend.services.jobs.index_builds.CHUNK_ROWS", 2),
         patch("frontend.services.jobs.index_builds.GONE_SECONDS", 1.0),
     ):
-        yield
-
-
-@contextmanager
-def checked_leases(cluster: Cluster, violation: Callable[[str], None]) -> Iterator[None]:
-    """Check that the lock manager grants every lock that a node reports. Most seeds lease locks at every chance."""
-    report = RemoteLocks.report
-
-    def checked_report(locks: RemoteLocks) -> None:
-        def check(answer: Answer | None) -> None:
-            assert message is not None
-            if answer is not None and answer.granted_count < len(message.requests):
-                violation(f"a lease has granted the conflicting lock {message.requests[answer.granted_count]}")
-
-        message = locks._unreported
-        report(locks)
-        if message is not None:
-            cluster.count("locks reported under a lease")
-            locks._link.request(TAKE, message, check)  # asking again changes nothing
-
-    with ExitStack() as stack:
-        stack.enter_context(patch.object(RemoteLocks, "report", checked_report))
-        for module, constants in EAGER.items() if cluster.seed % 4 else ():
-            stack.enter_context(patch.multiple(module, **cast("dict[str, Any]", constants)))
         yield
 
 
@@ -169,7 +142,8 @@ class SqlNodes:
             later=loop.call_later,
             monotonic=loop.time,
         )
-        services = self._services[node.name] = Services(backend, NodeOptions(), WorkerPool(), None)
+        services = self._services[node.name] = Services(backend, NodeOptions(is_alone=False), WorkerPool(), None)
+        deadlocks = DeadlockDetector(services)
 
         async def listen() -> None:
             await serve_sql(node, services, CancelRegistry(node.number))
@@ -178,12 +152,9 @@ class SqlNodes:
                 _flush(view)
                 services.index_builds.poll()
                 region.maintain(has_quorum=replica.leader_name is not None)
-                services.region_locks.maintain()
-                services.cluster_manager.maintain()
-                if any(services.cluster_manager.owners()):
-                    self._cluster.count("locks held between regions")
-                if any(services.region_locks.owners()):
-                    self._cluster.count("locks held for another node")
+                assert services.cluster_locks is not None
+                services.cluster_locks.maintain(has_quorum=replica.leader_name is not None)
+                deadlocks.poll()
 
         self._cluster.loop.create_task(listen())
 
@@ -214,18 +185,6 @@ class SqlNodes:
             if node.name not in self.views:
                 found.append(f"{node.name} has no view")
                 continue
-            if owners := [each.txid for each in self._services[node.name].region_locks.owners() if each.process_id]:
-                found.append(f"{node.name} keeps the locks of ended transactions of other nodes: {owners}")
-            manager = self._services[node.name].cluster_manager
-            if manager.leases.transactions or any(
-                peer.owners or link in dict(manager._needs.keys())
-                for link, peer in manager._peers.items()
-                if link in manager._members
-            ):
-                found.append(f"{node.name} keeps the locks or recalls of ended transactions between regions")
-            for leases in self._services[node.name].region_locks._held.values():
-                if any(cast("RemoteLocks", each)._requester.process_id for each in (*leases.users, *leases.unreported)):
-                    found.append(f"{node.name} counts ended transactions among the users of its leases")
             events: list[Event] = list(node.replica.events.read(1))
             replayed.apply(events)
             differences = compare(self.views[node.name], replayed)

@@ -94,13 +94,13 @@ SQL_SLICE = 2
 
 
 def sql_totals(first: int, option: str) -> tuple[float, int]:
-    """Run a slice of seeds, and return (commits per seed, how often locks were both shared and leased)."""
+    """Run a slice of seeds, and return (commits per seed, how often a session has waited for another node's lock)."""
     commits = shared = 0
     for seed in range(first, first + SQL_SLICE):
         result = run_seed(seed, SQL if option == "--sql" else ONE_REGION)
         assert not result.problems, f"{result.problems[0]}\nreplay: python -m tests.simulation {option} --seed {seed}"
         commits += result.figures["commits"]
-        shared += min(result.counts["locks held for another node"], result.counts["locks reported under a lease"])
+        shared += result.counts["lock waits for another node"]
     return commits / SQL_SLICE, shared
 
 
