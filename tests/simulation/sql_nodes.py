@@ -62,6 +62,7 @@ def virtual_slices(loop: SimulatedLoop) -> Iterator[None]:
         patch("frontend.services.jobs.index_builds.ROWS_MAX", 6),
         patch("frontend.services.jobs.index_builds.CHUNK_ROWS", 2),
         patch("frontend.services.jobs.index_builds.GONE_SECONDS", 1.0),
+        patch("frontend.services.jobs.index_builds.PENDING_SECONDS_MAX", 5.0),
     ):
         yield
 

@@ -1,9 +1,8 @@
-"""Tests of cluster-wide advisory locks: identical wait queues on every node, and the locks of a failed node.
+"""Tests of the takeovers of advisory locks (`frontend.locks.takeovers`) by nodes that have no link.
 
-Goal: two sessions never hold conflicting locks, whichever node is partitioned, delayed or killed, and a failed node
-does not keep a lock forever.
+Goal: of two sessions that hold conflicting locks, only the later one can commit, and the earlier one is told.
 
-Method: two storage views follow one journal, which decides proposals synchronously with the real adjudicator. Time is
+Method: storage views follow one journal, which decides proposals synchronously with the real adjudicator. Time is
 simulated, and a partitioned node neither sends nor receives. The timeouts are those of the module under test.
 """
 
@@ -16,15 +15,15 @@ from pathlib import Path
 
 import pytest
 
-from frontend.errors import SqlError
-from frontend.services.locks.advisory_locks import AdvisoryLockRequest, LockKey
-from frontend.services.locks.cluster_locks import CUT_OFF_SECONDS, GONE_SECONDS, ClusterAdvisoryLocks
-from frontend.services.region import Region
+from frontend.locks.modes import EXCLUSIVE, SHARE
+from frontend.locks.peers import LOST_SECONDS
+from frontend.locks.table import FIRST_ADVISORY_KEY
+from frontend.locks.takeovers import CUT_OFF_SECONDS, Takeovers
 from journal.adjudication.adjudicator import Adjudicator
 from journal.event import Event, Outcome, Proposal, Verdict
 from storage.view import StorageView
 
-KEY = LockKey(5, 0, 1, 1)
+KEY = FIRST_ADVISORY_KEY + 1
 
 
 class Cluster:
@@ -33,6 +32,7 @@ class Cluster:
     Attributes:
         now: Simulated time in seconds.
         cut_off: The nodes that are partitioned from the journal.
+        noticed: The number of each node that has applied another node's takeover, once for each.
     """
 
     def __init__(self, path: Path, nodes: tuple[int, ...] = (1, 2)) -> None:
@@ -42,14 +42,12 @@ class Cluster:
         self._adjudicator = Adjudicator()
         self._events: list[Event] = []
         self.views = {node: StorageView(path / str(node)) for node in nodes}
-        self.locks = {node: self.start(node) for node in self.views}
+        self.noticed: list[int] = []
+        self.takeovers = {node: self._start(node) for node in self.views}
 
-    def start(self, node: int) -> ClusterAdvisoryLocks:
-        """Return the lock manager of a newly started process on `node`."""
-        self.views[node].observers = ()
-        return ClusterAdvisoryLocks(
-            node, lambda: next(self.numbers), self.views[node], JournalLink(self, node), lambda: self.now, Region()
-        )
+    def _start(self, node: int) -> Takeovers:
+        propose, notice = JournalLink(self, node).propose, partial(self.noticed.append, node)
+        return Takeovers(self.views[node], propose, lambda: next(self.numbers), lambda: self.now, notice)
 
     def propose(self, node: int, proposal: Proposal) -> Verdict:
         if node in self.cut_off:
@@ -84,8 +82,8 @@ class Cluster:
         """Advance the clock in steps of half a second, running each node's periodic lock check at every step."""
         for _ in range(round(seconds * 2)):
             self.now += 0.5
-            for locks in self.locks.values():
-                locks.maintain()
+            for node, takeovers in self.takeovers.items():
+                takeovers.maintain(has_quorum=node not in self.cut_off)
 
 
 class JournalLink:
@@ -101,138 +99,125 @@ class JournalLink:
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    made = Cluster(tmp_path)
+    made = Cluster(tmp_path, (1, 2, 3))
     yield made
     for view in made.views.values():
         view.close()
 
 
 class Session:
-    """A session on one node that requests the lock when it is created."""
+    """A session whose node's table has granted it a lock."""
 
-    def __init__(self, cluster: Cluster, node: int, *, is_shared: bool = False) -> None:
-        self.locks = cluster.locks[node]
-        self.ticket: AdvisoryLockRequest = self.locks.ticket(
-            KEY, node << 20 | next(cluster.numbers), is_shared=is_shared
-        )
+    def __init__(self, cluster: Cluster, node: int, mode: int = EXCLUSIVE, key: int = KEY) -> None:
         self.is_lost = False
-        self.ticket.on_lost = partial(setattr, self, "is_lost", True)
-        self.results: list[SqlError | Verdict] = []
-        self.locks.enter(self.ticket, self.results.append)
+        self._cluster, self._node, self._key, self._mode = cluster, node, key, mode
+        self.holding = cluster.takeovers[node].add(key, mode, partial(setattr, self, "is_lost", True))
 
-    @property
-    def has_lock(self) -> bool:
-        return not self.is_lost and not self.locks.queues().blockers(self.ticket)
+    def take_over(self) -> Verdict:
+        verdicts: list[Verdict] = []
+        self._cluster.takeovers[self._node].take_over(self.holding, self._key, self._mode, verdicts.append)
+        return verdicts[0]
 
-    def leave(self) -> None:
-        self.locks.leave(self.ticket, self.results.append)
-
-
-def test_the_order_is_the_same_everywhere(cluster: Cluster) -> None:
-    sessions = [Session(cluster, node) for node in (1, 2, 2, 1)]
-    for place, session in enumerate(sessions):
-        assert [each.has_lock for each in sessions[place:]] == [True] + [False] * (3 - place)
-        session.leave()
-    assert not any(locks.queues() for locks in cluster.locks.values())
-    cluster.pass_seconds(10)
-    assert not any(view.observers for view in cluster.views.values()), "no observer remains when no lock is held"
-
-
-def test_exclusive_lock_waits_for_all_shared_holders(cluster: Cluster) -> None:
-    first, second = (Session(cluster, node, is_shared=True) for node in (1, 2))
-    alone = Session(cluster, 2)
-    assert first.has_lock
-    assert second.has_lock
-    first.leave()
-    assert not alone.has_lock
-    second.leave()
-    assert alone.has_lock
-
-
-def test_a_healthy_node_keeps_its_locks(cluster: Cluster) -> None:
-    holder, waiter = Session(cluster, 1), Session(cluster, 2)
-    cluster.pass_seconds(10 * GONE_SECONDS)
-    assert holder.has_lock
-    assert not waiter.has_lock
-
-
-def test_a_partitioned_node_releases_its_locks_before_others_take_them(cluster: Cluster) -> None:
-    holder, waiter = Session(cluster, 1), Session(cluster, 2)
-    cluster.pass_seconds(GONE_SECONDS)
-    cluster.cut_off.add(1)
-    lost_at = given_at = None
-    began = cluster.now
-    while given_at is None:
-        cluster.pass_seconds(0.5)
-        assert cluster.now < began + 2 * GONE_SECONDS
-        if holder.is_lost and lost_at is None:
-            lost_at = cluster.now
-        if waiter.has_lock:
-            given_at = cluster.now
-    assert lost_at is not None
-    assert given_at - lost_at >= (GONE_SECONDS - CUT_OFF_SECONDS) / 2
-    cluster.cut_off.clear()
-    cluster.deliver_events()
-    cluster.pass_seconds(1)
-    assert waiter.has_lock
-    assert [ticket.process_id for ticket in cluster.locks[1].queues()] == [waiter.ticket.process_id]
+    def can_commit(self) -> bool:
+        """Propose a write that depends on the lock, and return whether it has committed."""
+        txid, snapshot = next(self._cluster.numbers), self._cluster.views[self._node].snapshot
+        relying = [(self.holding.identifier, self.holding.version)]
+        proposal = Proposal(txid, snapshot, [(b"row %d" % txid, b"value", 0)], dependencies=relying)
+        verdict = self._cluster.propose(self._node, proposal)
+        assert verdict.committed or verdict.outcome is Outcome.SCHEMA_CONFLICT
+        return verdict.committed
 
 
 def test_a_holder_that_lost_its_lock_cannot_commit(cluster: Cluster) -> None:
     """The holder's node was paused, and does not know yet that the lock was granted to another session."""
-    holder, waiter = Session(cluster, 1), Session(cluster, 2)
-    snapshot = cluster.views[1].snapshot
+    holder, taker = Session(cluster, 1), Session(cluster, 2)
+    assert holder.can_commit()
     cluster.cut_off.add(1)
-    for _ in range(round(2 * GONE_SECONDS)):
-        cluster.now += 1
-        cluster.locks[2].maintain()
-    assert waiter.has_lock
-    assert holder.has_lock, "as far as it knows"
+    assert taker.take_over().committed
     cluster.cut_off.clear()
-    relying = [(holder.ticket.number, holder.ticket.version)]
-    late = Proposal(next(cluster.numbers), snapshot, [(b"row 1", b"late", 0)], dependencies=relying)
-    assert cluster.propose(1, late).outcome is Outcome.SCHEMA_CONFLICT
-    late = Proposal(next(cluster.numbers), snapshot, [(b"row 1", b"without the lock", 0)])
-    assert cluster.propose(1, late).committed
+    assert not holder.is_lost
+    assert not holder.can_commit()
+    assert taker.can_commit()
     assert holder.is_lost
 
 
-def test_a_heartbeat_not_yet_applied_keeps_the_lock(cluster: Cluster) -> None:
-    """The node that would take over the locks was itself paused."""
-    holder, waiter = Session(cluster, 1), Session(cluster, 2)
-    cluster.pass_seconds(3)
+@pytest.mark.parametrize("held", [SHARE, EXCLUSIVE])
+@pytest.mark.parametrize("taken", [SHARE, EXCLUSIVE])
+def test_only_conflicting_holders_lose_their_locks(cluster: Cluster, held: int, taken: int) -> None:
+    holders = [Session(cluster, node, held) for node in ((1, 1, 3) if held == SHARE else (1,))]
+    bystander, taker = Session(cluster, 1, key=KEY + 1), Session(cluster, 2, taken)
+    assert taker.take_over().committed
+    conflicts = EXCLUSIVE in (held, taken)
+    assert [(each.is_lost, each.can_commit()) for each in holders] == [(conflicts, not conflicts)] * len(holders)
+    assert [(each.is_lost, each.can_commit()) for each in (bystander, taker)] == [(False, True)] * 2
+    assert cluster.noticed == [1, 3]
+
+
+def test_a_takeover_leaves_the_takers_other_lock(cluster: Cluster) -> None:
+    """One session holds the lock in both modes."""
+    shared, exclusive = Session(cluster, 1, SHARE), Session(cluster, 1)
+    assert exclusive.take_over().committed
+    assert [(each.is_lost, each.can_commit()) for each in (shared, exclusive)] == [(False, True)] * 2
+
+
+@pytest.mark.parametrize("is_lagging", [False, True])
+def test_the_later_of_two_takeovers_wins(cluster: Cluster, is_lagging: bool) -> None:
+    first, second = Session(cluster, 1), Session(cluster, 2)
+    cluster.cut_off = {2} if is_lagging else set()
+    assert first.take_over().committed
+    cluster.cut_off.clear()
+    second = second if is_lagging else Session(cluster, 2)
+    assert second.take_over().committed
+    assert [(each.is_lost, each.can_commit()) for each in (first, second)] == [(True, False), (False, True)]
+
+
+def test_takeovers_of_different_locks_do_not_conflict(cluster: Cluster) -> None:
+    first, second = Session(cluster, 1), Session(cluster, 2, key=KEY + 1)
     cluster.cut_off.add(2)
-    for _ in range(round(2 * GONE_SECONDS)):
-        cluster.now += 1
-        cluster.locks[1].maintain()
+    assert first.take_over().committed
     cluster.cut_off.clear()
-    cluster.locks[2].maintain()
-    cluster.deliver_events()
-    cluster.pass_seconds(1)
-    assert holder.has_lock
-    assert waiter.is_lost or not waiter.has_lock
+    assert second.take_over().committed
+    assert [(each.is_lost, each.can_commit()) for each in (first, second)] == [(False, True)] * 2
 
 
-def test_a_restarted_node_holds_no_locks(cluster: Cluster) -> None:
-    Session(cluster, 1)
-    waiter = Session(cluster, 2)
-    cluster.locks[1] = cluster.start(1)
-    cluster.pass_seconds(1)
-    assert waiter.has_lock
+def test_an_earlier_takeover_does_not_concern_a_later_holder(cluster: Cluster) -> None:
+    taker = Session(cluster, 2)
+    assert taker.take_over().committed
+    cluster.takeovers[2].remove(taker.holding)
+    holder = Session(cluster, 1)
+    assert holder.can_commit()
+    assert not holder.is_lost
 
 
-def test_lock_request_fails_without_a_quorum(cluster: Cluster) -> None:
+def test_a_released_lock_is_not_lost(cluster: Cluster) -> None:
+    holder = Session(cluster, 1)
+    cluster.takeovers[1].remove(holder.holding)
+    assert Session(cluster, 2).take_over().committed
+    assert not holder.is_lost
+
+
+def test_a_takeover_fails_without_a_quorum(cluster: Cluster) -> None:
+    holder = Session(cluster, 2)
     cluster.cut_off.add(1)
-    session = Session(cluster, 1)
-    assert isinstance(session.results[0], SqlError)
-    assert not cluster.locks[1].queues()
+    assert not Session(cluster, 1).take_over().committed
+    assert holder.can_commit()
+    assert not holder.is_lost
 
 
-def test_a_failed_release_is_retried(cluster: Cluster) -> None:
-    holder, waiter = Session(cluster, 1), Session(cluster, 2)
-    cluster.cut_off.add(1)
-    holder.leave()
-    assert not waiter.has_lock
-    cluster.cut_off.clear()
+def test_a_healthy_node_keeps_its_locks_for_hours(cluster: Cluster) -> None:
+    holder = Session(cluster, 1)
+    for _ in range(4):
+        cluster.pass_seconds(3600)
+        assert Session(cluster, 2, key=KEY + 1).take_over().committed
+        assert holder.can_commit()
+    assert not holder.is_lost
+
+
+def test_a_partitioned_node_ends_its_holders_before_others_take_their_locks(cluster: Cluster) -> None:
+    holder, other = Session(cluster, 1), Session(cluster, 2, key=KEY + 1)
     cluster.pass_seconds(1)
-    assert waiter.has_lock
+    cluster.cut_off.add(1)
+    cluster.pass_seconds(CUT_OFF_SECONDS)
+    assert not holder.is_lost
+    cluster.pass_seconds((LOST_SECONDS - CUT_OFF_SECONDS) / 2)
+    assert [holder.is_lost, other.is_lost] == [True, False]

@@ -14,8 +14,6 @@ from random import Random
 
 import pytest
 
-from frontend.services.locks.advisory_locks import AdvisoryLockRequest
-from frontend.services.locks.cluster_locks import ClusterAdvisoryLocks
 from frontend.services.node_leases import (
     EXPIRY_SECONDS,
     GRACE_SECONDS,
@@ -28,12 +26,11 @@ from frontend.services.node_leases import (
     has_expired_leases,
     has_left,
 )
-from frontend.services.region import Region
 from journal.configuration import Peer
 from journal.event import Outcome, Proposal, Verdict
 from journal.proposals.transaction_ids import BLOCK_MAX, LEASED_NODES, NODE_BITS
 from journal.proposals.transaction_status import CLOCKS_APART_US_MAX
-from tests.frontend.services.test_cluster_locks import KEY, Cluster, JournalLink
+from tests.frontend.services.test_cluster_locks import Cluster, JournalLink
 
 MEMBER = 1
 
@@ -120,19 +117,13 @@ def test_a_silent_gateway_loses_its_number_and_stops(cluster: Cluster) -> None:
 
 def test_a_later_gateway_needs_only_seconds_to_clean_up_after_a_dead_one(cluster: Cluster) -> None:
     view, dead, expiry = cluster.views[MEMBER], Host(cluster, 2).start(), expiry_of(cluster)
-    holder = ClusterAdvisoryLocks(
-        dead.number, dead.ids.next, cluster.views[2], Host(cluster, 2), lambda: cluster.now, Region()
-    )
-    holder.enter(AdvisoryLockRequest(dead.ids.next(), KEY, dead.number, 1, False, 0), lambda _: None)
     cluster.now += EXPIRY_SECONDS + 1
     Host(cluster, 3).start()
     assert has_expired_leases(view)
     assert set(gateways_in(view, "north")) == {"g3"}
     pass_seconds(cluster, GRACE_SECONDS + 2, expiry.poll)
     assert not has_expired_leases(view)
-    assert list(cluster.locks[MEMBER].queues())
-    pass_seconds(cluster, 2, cluster.locks[MEMBER].maintain)
-    assert not list(cluster.locks[MEMBER].queues())
+    assert has_left(view, dead.number)
 
 
 def test_a_jump_of_the_journals_clock_ends_no_lease(cluster: Cluster) -> None:
