@@ -151,7 +151,8 @@ class LockChecks:
                 # The tokens for the strongest mode may all begin at one node, which then never learns of older locks.
                 if back not in known and (request & GUARDED or (isinstance(key, int) and strength == ACCESS_EXCLUSIVE)):
                     continue
-                if _conflict(key, request, theirs, _present_strength(other, key, holder)):
+                present = _present_strength(other, key, holder)
+                if _conflict(key, peer.adapt(request), peer.adapt(theirs), present):
                     name = table.peers.name
                     self._violation(f"{name} grants {request:#x} on {key!r} while {peer.name} has granted {theirs:#x}")
 
