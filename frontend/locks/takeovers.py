@@ -37,14 +37,17 @@ class Holding:
         identifier: The dependency of the session's commits.
         version: The commit timestamp (µs) after which a takeover concerns this hold.
         on_lost: Called when the lock has been taken over. It runs inside `apply`, so it must only schedule work.
+        is_lost: Whether that has happened. The session must then propose nothing: the journal checks only the
+            changes after a snapshot, and the session's next one includes the takeover.
     """
 
-    __slots__ = ("identifier", "on_lost", "version")
+    __slots__ = ("identifier", "is_lost", "on_lost", "version")
 
     def __init__(self, identifier: int, version: int, on_lost: Callable[[], object]) -> None:
         self.identifier = identifier
         self.version = version
         self.on_lost = on_lost
+        self.is_lost = False
 
 
 class Takeovers:
@@ -111,8 +114,12 @@ class Takeovers:
         elif self._holdings and now - self._quorum_at > CUT_OFF_SECONDS:
             logger.warning("no quorum for %g s: terminating the sessions that hold advisory locks", CUT_OFF_SECONDS)
             for holding in [each for holdings in self._holdings.values() for each in holdings]:
-                self.remove(holding)
-                holding.on_lost()
+                self._lose(holding)
+
+    def _lose(self, holding: Holding) -> None:
+        self.remove(holding)
+        holding.is_lost = True
+        holding.on_lost()
 
     def _observe(self, event: Event) -> None:
         if event.catalog_changes[:1] != [_ANY_TAKEOVER]:
@@ -127,8 +134,7 @@ class Takeovers:
 
         for holding in losers:
             if holding.version < event.commit_ts:
-                self.remove(holding)
-                holding.on_lost()
+                self._lose(holding)
         self._on_takeover()
 
 

@@ -213,14 +213,7 @@ class SessionLocks:
 
     def _lost(self) -> None:
         """Terminate the connection because its locks were lost and can be granted to other sessions."""
-        self._session.connection.terminate(
-            SqlError(
-                "57P01",
-                "terminating connection because its advisory locks were lost",
-                detail="This node was out of reach for too long, so its locks can be granted to other sessions.",
-                severity="FATAL",
-            )
-        )
+        self._session.connection.terminate(_locks_lost())
 
     # ── statement retries ─────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -271,10 +264,16 @@ class SessionLocks:
             self._release(held)
 
     def proposing(self) -> None:
-        """Make the commit depend on the session's locks, so that it fails if one was lost."""
+        """Make the commit depend on the session's locks, so that it fails if one was lost.
+
+        Raises:
+            SqlError: 57P01 if that is known already, and the session is about to be terminated.
+        """
         transaction = self._block.transaction
         assert transaction is not None
         holdings = [held.holding for held in self._held.values() if held.holding is not None]
+        if any(each.is_lost for each in holdings):
+            raise _locks_lost()
         transaction.dependencies.update({each.identifier: each.version for each in holdings})
 
     def ended(self, *, committed: bool) -> None:
@@ -286,6 +285,15 @@ class SessionLocks:
         self.end_statement()
         if self._held and self._takeovers is not None:
             self._block.participants.are_enlisted = True  # the next commit depends on these locks too
+
+
+def _locks_lost() -> SqlError:
+    return SqlError(
+        "57P01",
+        "terminating connection because its advisory locks were lost",
+        detail="This node was out of reach for too long, so its locks can be granted to other sessions.",
+        severity="FATAL",
+    )
 
 
 def advisory_key(database: int, key: AdvisoryKey) -> int:

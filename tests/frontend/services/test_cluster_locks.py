@@ -119,7 +119,9 @@ class Session:
         return verdicts[0]
 
     def can_commit(self) -> bool:
-        """Propose a write that depends on the lock, and return whether it has committed."""
+        """Propose a write that depends on the lock, and return whether it has committed. See `SessionLocks`."""
+        if self.holding.is_lost:
+            return False
         txid, snapshot = next(self._cluster.numbers), self._cluster.views[self._node].snapshot
         relying = [(self.holding.identifier, self.holding.version)]
         proposal = Proposal(txid, snapshot, [(b"row %d" % txid, b"value", 0)], dependencies=relying)
