@@ -326,9 +326,6 @@ class TokenTable(LockTable):
                     del ask.awaited[peer]
                     self._finish_if_answered(number, ask)
 
-        if len(peer.tokens) > RANGES_MAX:
-            self._give_back(peer, *peer.tokens.crowded_span())
-
     def _finish_if_answered(self, number: int, ask: OpenAsk) -> None:
         if (ask.is_refused or not ask.awaited) and self._asks.pop(number, None) is not None:
             ask.wake()
@@ -441,6 +438,10 @@ class TokenTable(LockTable):
                     each.link.send(ANSWER, Answer(ask.number, snapshot, ranges, is_refused, locked))
             elif peer.is_distant and (ranges := _remove_tokens(each, spans)):
                 each.link.send(ANSWER, Answer(0, snapshot, ranges))
+
+            # The receiver has as many ranges. If it reacted to them, the two could pass tokens to and fro for ever.
+            if len(each.tokens) > RANGES_MAX:
+                self._give_back(each, *each.tokens.crowded_span())
         if not peer.is_distant and any(each.is_distant for each in peers):
             for key, request in given:
                 self._recent.note(key, mode_of(key, request))

@@ -45,6 +45,8 @@ RECENT_KEYS_MAX = 32_768
 """The size of each of the two generations of `RecentKeys`."""
 _RECENT_KEY_BYTES_MAX = 128
 
+_CROWDED_ONE_IN = 16
+
 Span = tuple[bytes, bytes]
 """A half-open range of token keys."""
 TokenRange = tuple[bytes, bytes, int]
@@ -164,9 +166,14 @@ class TokenMap:
         return removed
 
     def crowded_span(self) -> Span:
-        """Return the lower half of the index that has the most ranges. With ascending keys, that is the older half."""
+        """Return the lower half of the index that has the most ranges. With ascending keys, that is the older half.
+
+        If no index stands out, as after many tables have been dropped, return the lower half of all ranges.
+        """
         prefix = Counter([key[:PREFIX_LENGTH] for key in self._starts[1::16]]).most_common(1)[0][0]
         start, end = bisect_left(self._starts, prefix), bisect_left(self._starts, successor(prefix))
+        if end - start <= len(self._starts) // _CROWDED_ONE_IN:
+            return b"", self._starts[len(self._starts) // 2]
         return prefix, self._starts[(start + end) // 2]
 
     def _split(self, key: bytes) -> int:

@@ -29,6 +29,7 @@ from frontend.locks.tokens import (
     spans_between,
     token_key,
 )
+from storage.encoding.keys import PREFIX_LENGTH
 from tests.tiers import examples
 
 KEYS = [b"", b"a", b"a\0", b"a\0\0", b"ab", b"b", b"b\0", b"c", INTEGER_KEYS, END]
@@ -101,3 +102,13 @@ def test_the_unused_range_around_a_key_ends_at_the_nearest_used_keys(used: set[b
 def test_relations_and_advisory_locks_have_ranges_of_their_own(oid: int, advisory: int) -> None:
     assert INTEGER_KEYS <= token_key(oid) < ADVISORY_KEYS <= token_key(advisory) < END
     assert [lock_key(token_key(each)) for each in (oid, advisory)] == [oid, advisory]
+
+
+@pytest.mark.parametrize("index_count", [1, 5, 1000])
+def test_the_crowded_span_has_a_good_share_of_the_ranges(index_count: int) -> None:
+    actual = TokenMap()
+    for number in range(1000):
+        key = (2 * (number % index_count)).to_bytes(PREFIX_LENGTH) + number.to_bytes(2)
+        actual.add(key, key + b"\0", 1)
+    actual.remove(*actual.crowded_span(), ALL_TOKENS)
+    assert 900 < len(actual) < 1900
