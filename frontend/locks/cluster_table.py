@@ -329,16 +329,20 @@ class ClusterLockTable(TokenTable):
         number = next(self._numbers)
         self._asks[number] = ask
         is_upgrade = self.has(target, transaction) and (isinstance(target, bytes) or target in self.queues)
+        blocks_updates = self._blocks_updates(target, transaction)
         for peer, wanted in ask.awaited.items():
             if peer.link is not None:
                 adapted = [(key, peer.adapt(request)) for key, request in wanted]
                 needed, others = (adapted[0], adapted[1:]) if wanted[0] is first else (None, adapted)
-                peer.link.send(ASK, Ask(number, ask.order[0], needed, others, 0, is_upgrade))
+                peer.link.send(ASK, Ask(number, ask.order[0], needed, others, 0, is_upgrade, blocks_updates))
 
         if self._count_round_trip(ask.key, ask.awaited):
             ask.wake = partial(self._note_round_trip, self._monotonic(), transaction.timed_for_regions(ask.wake))
         self.peers.watch()
         return number
+
+    def _blocks_updates(self, key: LockKey, transaction: LockOwner) -> bool:
+        return self.held.get(key) is transaction or self.shares.get(key, {}).get(transaction, 0) > KEY_SHARE
 
     def _note_round_trip(self, began: float, wake: Callable[[], object]) -> None:
         self.round_trip_seconds = self._monotonic() - began
@@ -368,6 +372,7 @@ class ClusterLockTable(TokenTable):
         waiter.is_upgrade = self.has(key, transaction) and (
             isinstance(key, bytes) or (key in self.queues and self._is_upgrade(key, transaction, waiter.strength))
         )
+        waiter.blocks_updates = self._blocks_updates(key, transaction)
         self._enqueue(waiter)
         self.waits_count += 1
         self._end_deadlock(waiter)

@@ -29,6 +29,7 @@ class Ask(msgspec.Struct, array_like=True):
         others: Further locks. Their tokens are sent if they are free.
         process_id: With QUEUES, the waiting session, or 0 for a background job.
         is_upgrade: Whether the session has a weaker lock on the first key, and so goes ahead of those who wait.
+        blocks_updates: Whether that lock is on a row, and is stronger than KEY SHARE.
     """
 
     number: int
@@ -37,6 +38,7 @@ class Ask(msgspec.Struct, array_like=True):
     others: list[Request] = []
     process_id: int = 0
     is_upgrade: bool = False
+    blocks_updates: bool = False
 
 
 class Answer(msgspec.Struct, array_like=True):

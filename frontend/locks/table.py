@@ -589,7 +589,7 @@ class LockTable:
         while place < len(queue):
             waiter = queue[place]
             is_behind = any(map(waiter.waits_behind, blocked.values()))
-            if is_behind and isinstance(key, bytes):
+            if is_behind and isinstance(key, bytes) and not waiter.is_upgrade:
                 return
             if is_behind or self.blockers(key, waiter.transaction, waiter.strength) or waiter.lacks_tokens():
                 blocked[waiter.strength] = waiter

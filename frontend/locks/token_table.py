@@ -102,9 +102,10 @@ class OrderedWaiter(Waiter):
         peers: Returns the peers that have tokens which it needs. A `RemoteOwner` needs none.
         asked: The number of its open request at each peer.
         on_distant: Called when it first asks another region.
+        blocks_updates: See `Ask`.
     """
 
-    __slots__ = ("asked", "on_distant", "order", "peers", "request")
+    __slots__ = ("asked", "blocks_updates", "on_distant", "order", "peers", "request")
 
     def __init__(self, key: LockKey, request: int, owner: LockOwner, order: Order) -> None:
         super().__init__(LockConflict(key, request & STRENGTH_MASK), owner, lambda: None)
@@ -113,6 +114,14 @@ class OrderedWaiter(Waiter):
         self.peers: Callable[[], list[Peer]] = list
         self.asked: dict[Peer, int] = {}
         self.on_distant: Callable[[], None] | None = None
+        self.blocks_updates = False
+
+    def waits_behind(self, earlier: Waiter) -> bool:
+        """Check whether this waiter must wait for one that is ahead of it in the queue."""
+        is_row = isinstance(self.key, bytes)
+        if is_row and earlier.is_upgrade and _yields_to(earlier.strength, self.strength, self.blocks_updates):
+            return True
+        return super().waits_behind(earlier)
 
     def lacks_tokens(self) -> bool:
         """Check whether another node has tokens that the lock needs."""
@@ -234,7 +243,8 @@ class TokenTable(LockTable):
             self._asking_waiters[number] = waiter
             if peer.link is not None:
                 first = key, peer.adapt(waiter.request) | QUEUES
-                peer.link.send(ASK, Ask(number, waiter.order[0], first, [], process_id, waiter.is_upgrade))
+                ask = Ask(number, waiter.order[0], first, [], process_id, waiter.is_upgrade, waiter.blocks_updates)
+                peer.link.send(ASK, ask)
 
         if self._count_round_trip(key, peers) and waiter.on_distant is not None:
             waiter.on_distant()
@@ -357,7 +367,7 @@ class TokenTable(LockTable):
 
         if request & QUEUES:
             waiter = OrderedWaiter(target, request, RemoteOwner(ask.process_id), (ask.stamp, peer.name))
-            waiter.is_upgrade = ask.is_upgrade
+            waiter.is_upgrade, waiter.blocks_updates = ask.is_upgrade, ask.blocks_updates
             waiter.wake = partial(self._answer_waiter, peer, ask)
             self._remote_waiters[peer, ask.number] = waiter
             self._enqueue(waiter)
@@ -389,14 +399,14 @@ class TokenTable(LockTable):
         assert ask.first is not None
         key, request = ask.first
         target, strength = lock_key(key), request & STRENGTH_MASK
-        if ask.is_upgrade:
-            return False
-        earlier = [waiter.strength for waiter in self.queues.get(target, ())]
+        earlier = [each.strength for each in self.queues.get(target, ()) if each.is_upgrade or not ask.is_upgrade]
         earlier += [
             own.request & STRENGTH_MASK
             for own in self._asks.values()
             if own.key == key and own.order < (ask.stamp, peer.name) and not own.request & PROBE
         ]
+        if ask.is_upgrade:
+            return isinstance(target, bytes) and any(_yields_to(each, strength, ask.blocks_updates) for each in earlier)
         if isinstance(target, int):
             return not CONFLICTS[strength].isdisjoint(earlier)
 
@@ -472,6 +482,15 @@ class TokenTable(LockTable):
 def is_private(key: LockKey) -> bool:
     """Check whether the key belongs to a temporary object, whose identifiers other nodes use too."""
     return key >= TEMPORARY_KEYS if isinstance(key, bytes) else FIRST_TEMPORARY_OID <= key < FIRST_ADVISORY_KEY
+
+
+def _yields_to(earlier_strength: int, strength: int, blocks_updates: bool) -> bool:
+    """Check whether a request for a row keeps its order with an earlier one, although one of them is an upgrade.
+
+    Otherwise three sessions that update a row after foreign key checks could take each other's tokens for ever. The
+    order causes no deadlock, because every lock that blocks the earlier request blocks the later one too.
+    """
+    return earlier_strength == NO_KEY_UPDATE <= strength and not blocks_updates
 
 
 def _rank(waiter: Waiter) -> tuple[bool, Order]:

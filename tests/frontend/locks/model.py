@@ -14,14 +14,14 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable
 from contextlib import ExitStack
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import permutations
 from random import Random
-from typing import NamedTuple
+from typing import NamedTuple, cast
 from unittest.mock import patch
 
 from frontend.errors import SqlError
@@ -38,6 +38,7 @@ from frontend.locks.table import (
     LockConflict,
     LockKey,
 )
+from frontend.locks.token_table import OrderedWaiter
 from journal.event import WriteKind
 from storage import waiting
 from tests.frontend.locks.network import Link, Node, Owner, are_ends, channel
@@ -397,11 +398,10 @@ class Model:
     def _maintain(self, node: Node) -> None:
         """Do what a node does once a second."""
         node.frontier.check()
-        table = node.table
-        before = [len(queue) for queue in table.queues.values()], len(table._asking_waiters)
-        table.grant_unblocked()
-        if before != ([len(queue) for queue in table.queues.values()], len(table._asking_waiters)):
-            raise Violation(f"a waiter at {node.name} was not woken")
+        for key, queue in node.table.queues.items():
+            for waiter in cast("deque[OrderedWaiter]", queue):
+                if not (waiter.asked or node.table.ahead_of(waiter)) or set(waiter.peers()) - waiter.asked.keys():
+                    raise Violation(f"a waiter for {key!r} at {node.name} was not woken")
         for other in self._nodes.values():
             pair = {(node.name, other.name), (other.name, node.name)}
             if other is not node and other.name not in node.links and self._silent.isdisjoint(pair):
@@ -540,6 +540,7 @@ if __name__ == "__main__":
         found = run_model(each)
         totals.update(found.counts, seeds=1, failed=len(found.problems[:1]))
         if found.problems:
-            print(f"seed {each}: {found.problems[0]}\n    {shape_of(Random(f'{each}/locks'))}", flush=True)
+            shape = shape_of(Random(f"{each}/locks"))
+            print(f"seed {each}: {found.problems[0]}\n    {replace(shape, keys=[])}", flush=True)
     print(dict(totals))
     sys.exit(bool(totals["failed"]))
