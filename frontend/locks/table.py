@@ -244,13 +244,16 @@ class LockTable:
     # ── acquiring ──────────────────────────────────────────────────────────────────────────────────────────────────
 
     def blockers(self, key: LockKey, transaction: LockOwner, strength: int) -> list[LockOwner]:
-        """Return the other transactions whose locks on `key` conflict with a lock of this strength."""
+        """Return the other transactions whose locks on `key` conflict with a lock of this strength.
+
+        A KEY SHARE lock that the transaction has already is not blocked by a lock that only counts as UPDATE so far.
+        """
         found: list[LockOwner] = []
         holder = self.held.get(key)
         if (
             holder is not None
             and holder is not transaction
-            and (strength != KEY_SHARE or strength_of(holder, key) == UPDATE)
+            and (strength != KEY_SHARE or (strength_of(holder, key) == UPDATE and not self.has(key, transaction)))
         ):
             found.append(holder)
         if isinstance(key, int):
