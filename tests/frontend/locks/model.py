@@ -67,7 +67,7 @@ KEYS: list[LockKey] = [*RELATIONS, *ADVISORY, *ROWS]
 INSERT = 0
 """In a `Step`, stands for the insert of a row."""
 
-_LOCK_OF_STRENGTH = {strength: lock for lock, strength in STRENGTH_OF_LOCK.items()}
+LOCK_OF_STRENGTH = {strength: lock for lock, strength in STRENGTH_OF_LOCK.items()}
 _RELATION_MODES = [*[modes.ROW_EXCLUSIVE] * 6, *modes.PG_LOCKS_NAMES]
 _LIMITS = {
     "frontend.locks.token_table.RANGES_MAX": (6, 32_768),
@@ -276,7 +276,7 @@ class Session:
         if isinstance(key, bytes) and strength == INSERT:
             owner.writes[key] = b"", WriteKind.INSERT
         elif isinstance(key, bytes) and strength > STRENGTH_OF_LOCK.get(owner.locks.get(key, -1), 0):
-            owner.locks[key] = _LOCK_OF_STRENGTH[strength]
+            owner.locks[key] = LOCK_OF_STRENGTH[strength]
             table.grant_after_downgrade(owner)
         return True
 
