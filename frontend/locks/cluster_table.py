@@ -60,6 +60,12 @@ FEW_REQUESTS = 100
 Otherwise a large statement would run again for every row that it has to wait for.
 """
 
+ASKS_MAX = 3
+"""A request counts as refused when it has lost its tokens again after this many answers.
+
+Shared locks and upgrades pass older requests, so several nodes could take each other's tokens for ever. Queues decide.
+"""
+
 REQUESTS_PER_STEP = 2000
 """How many pending requests are granted before other sessions run, and are searched for missing tokens."""
 
@@ -297,9 +303,9 @@ class ClusterLockTable(TokenTable):
     ) -> Steps[bool]:
         """Grant one pending request, and return False if it is refused. If it must ask, it asks for the next too."""
         key, request = pending[place]
-        order = None  # A request that loses its tokens again keeps its age, so it cannot lose them for ever.
+        order, answers_count = None, 0  # A request that loses its tokens again keeps its age.
         while self._lacking(token_key(key), request):
-            if self._is_wanted_here(key, transaction, request):
+            if answers_count == ASKS_MAX or self._is_wanted_here(key, transaction, request):
                 return False
             order = order or self._next_order()
             ask = OpenAsk(token_key(key), request, order, wake)
@@ -315,6 +321,7 @@ class ClusterLockTable(TokenTable):
                 return False
             if request & PROBE and not ask.is_void:
                 return self._take_here(key, transaction, request)
+            answers_count += not ask.is_void
         return self._take_with_tokens(key, transaction, request)
 
     def _send(self, ask: OpenAsk, transaction: LockOwner, later: Iterable[tuple[LockKey, int]]) -> int:

@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from frontend.locks import peers, token_table
+from frontend.locks import cluster_table, peers, token_table
 from frontend.locks.cluster_table import ClusterLockTable
 from frontend.locks.peers import Peers
 from frontend.locks.table import LockTable
@@ -15,7 +15,7 @@ from frontend.locks.token_table import RemoteOwner, TokenTable
 from frontend.locks.tokens import TokenMap
 
 Function = Callable[..., Any]
-Defect = tuple[str, object, str, Callable[[Function], Function]]
+Defect = tuple[str, object, str, Callable[[Any], Any]]
 """The first four fields of a `tests.simulation.mutants.Mutant`."""
 
 
@@ -108,6 +108,7 @@ DEFECTS: dict[str, Defect] = {
     "upgrades_unordered": (
         "upgrades take each other's tokens", token_table, "_yields_to", _instead(lambda *_: False)
     ),
+    "asks_for_ever": ("a request that loses its tokens never queues", cluster_table, "ASKS_MAX", lambda _: -1),
     "no_upgrades": (
         "a stronger lock is no reason to go first", token_table, "_rank", _instead(lambda waiter: waiter.order)
     ),

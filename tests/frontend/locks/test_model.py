@@ -22,6 +22,7 @@ MUTANT_SEEDS_MAX = 500
 FIRST_SEEDS = {
     "mints_on_locked_keys": 41,
     "upgrades_unordered": 58,
+    "asks_for_ever": 1265,
     "no_upgrades": 7,
     "no_probes": 35,
     "lost_keeps_rows": 13,
