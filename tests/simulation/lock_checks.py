@@ -17,6 +17,7 @@ from typing import Any
 from unittest.mock import patch
 
 from frontend.locks.cluster_table import ClusterLockTable
+from frontend.locks.messages import Ask, Request
 from frontend.locks.modes import ACCESS_EXCLUSIVE, CONFLICTS
 from frontend.locks.peers import Message, Peer
 from frontend.locks.table import (
@@ -80,6 +81,7 @@ class LockChecks:
         """Wrap the methods of `ClusterLockTable` through which tokens and locks change hands."""
         cls = ClusterLockTable
         create, handle, take_here, give = cls.__init__, cls.handle, cls._take_here, cls._give
+        answer = cls._answer
 
         def checked_create(table: ClusterLockTable, *arguments: Any) -> None:
             create(table, *arguments)
@@ -90,6 +92,11 @@ class LockChecks:
             self._counts["lock messages"] += 1
             if (end := self._other_end(table, peer)) is not None:
                 self._check_tokens(peer, end[1], is_at_rest=False)
+
+        def checked_answer(table: ClusterLockTable, peer: Peer, ask: Ask, given: list[Request], **options: Any) -> None:
+            for key, _ in given:
+                self._note_downgrade(table, key)
+            answer(table, peer, ask, given, **options)
 
         def checked_take(table: ClusterLockTable, key: LockKey, owner: LockOwner, request: int) -> bool:
             self._request = request
@@ -105,9 +112,8 @@ class LockChecks:
                 self._check_grant(table, key, owner, strength)
             give(table, key, owner, strength)
 
-        with patch.multiple(
-            cls, __init__=checked_create, handle=checked_handle, _take_here=checked_take, _give=checked_give
-        ):
+        wrappers = {"handle": checked_handle, "_answer": checked_answer, "_take_here": checked_take}
+        with patch.multiple(cls, __init__=checked_create, _give=checked_give, **wrappers):  # type: ignore[call-overload]
             yield
 
     def _live_tables(self) -> dict[str, ClusterLockTable]:
@@ -130,6 +136,13 @@ class LockChecks:
             if is_at_rest and (missing := sum(one.bits(key).needed.values()) & ~(here | there)):
                 self._violation(f"neither {one.name} nor {other.name} has the tokens {missing:#x} for {key!r}")
                 return
+
+    def _note_downgrade(self, table: ClusterLockTable, key: bytes) -> None:
+        """Weaken the grants of a row lock that is not used at their strength. Its holder must ask again for that."""
+        if (holder := table.held.get(key)) is not None and strength_of(holder, key) < UPDATE:
+            grants = self._grants.get((holder, key), [])
+            for place, (request, known) in enumerate(grants):
+                grants[place] = request & ~STRENGTH_MASK | min(request & STRENGTH_MASK, NO_KEY_UPDATE), known
 
     def _check_grant(self, table: ClusterLockTable, key: LockKey, owner: LockOwner, strength: int) -> None:
         request = self._request

@@ -478,6 +478,9 @@ class Model:
         """Check that a lock was not granted ahead of a much older request. A weaker row lock may be, as on one node."""
         if self.shape.has_faults or self.shape.upgrades != "none":
             return
+        queued = [each.queued[0] for each in self._sessions if each.queued and each.queued[0].key == step.key]
+        if isinstance(step.key, bytes) and any(each.strength > step.strength for each in queued):
+            return  # The others may be behind a waiter that this lock passes.
         for other in self._sessions:
             if other.queued is None or other.owner.waiter is None:
                 continue
