@@ -60,6 +60,12 @@ FEW_REQUESTS = 100
 Otherwise a large statement would run again for every row that it has to wait for.
 """
 
+ASKS_MAX = 3
+"""A request counts as refused when it has lost its tokens again after this many answers.
+
+Shared locks and upgrades pass older requests, so several nodes could take each other's tokens for ever. Queues decide.
+"""
+
 REQUESTS_PER_STEP = 2000
 """How many pending requests are granted before other sessions run, and are searched for missing tokens."""
 
@@ -297,9 +303,9 @@ class ClusterLockTable(TokenTable):
     ) -> Steps[bool]:
         """Grant one pending request, and return False if it is refused. If it must ask, it asks for the next too."""
         key, request = pending[place]
-        order = None  # A request that loses its tokens again keeps its age, so it cannot lose them for ever.
+        order, answers_count = None, 0  # A request that loses its tokens again keeps its age.
         while self._lacking(token_key(key), request):
-            if self._is_wanted_here(key, transaction, request):
+            if answers_count == ASKS_MAX or self._is_wanted_here(key, transaction, request):
                 return False
             order = order or self._next_order()
             ask = OpenAsk(token_key(key), request, order, wake)
@@ -315,6 +321,7 @@ class ClusterLockTable(TokenTable):
                 return False
             if request & PROBE and not ask.is_void:
                 return self._take_here(key, transaction, request)
+            answers_count += not ask.is_void
         return self._take_with_tokens(key, transaction, request)
 
     def _send(self, ask: OpenAsk, transaction: LockOwner, later: Iterable[tuple[LockKey, int]]) -> int:
@@ -329,16 +336,20 @@ class ClusterLockTable(TokenTable):
         number = next(self._numbers)
         self._asks[number] = ask
         is_upgrade = self.has(target, transaction) and (isinstance(target, bytes) or target in self.queues)
+        blocks_updates = self._blocks_updates(target, transaction)
         for peer, wanted in ask.awaited.items():
             if peer.link is not None:
                 adapted = [(key, peer.adapt(request)) for key, request in wanted]
                 needed, others = (adapted[0], adapted[1:]) if wanted[0] is first else (None, adapted)
-                peer.link.send(ASK, Ask(number, ask.order[0], needed, others, 0, is_upgrade))
+                peer.link.send(ASK, Ask(number, ask.order[0], needed, others, 0, is_upgrade, blocks_updates))
 
         if self._count_round_trip(ask.key, ask.awaited):
             ask.wake = partial(self._note_round_trip, self._monotonic(), transaction.timed_for_regions(ask.wake))
         self.peers.watch()
         return number
+
+    def _blocks_updates(self, key: LockKey, transaction: LockOwner) -> bool:
+        return self.held.get(key) is transaction or self.shares.get(key, {}).get(transaction, 0) > KEY_SHARE
 
     def _note_round_trip(self, began: float, wake: Callable[[], object]) -> None:
         self.round_trip_seconds = self._monotonic() - began
@@ -368,6 +379,7 @@ class ClusterLockTable(TokenTable):
         waiter.is_upgrade = self.has(key, transaction) and (
             isinstance(key, bytes) or (key in self.queues and self._is_upgrade(key, transaction, waiter.strength))
         )
+        waiter.blocks_updates = self._blocks_updates(key, transaction)
         self._enqueue(waiter)
         self.waits_count += 1
         self._end_deadlock(waiter)
