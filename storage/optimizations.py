@@ -351,6 +351,9 @@ See `frontend.sql.planner.invariants`.
 
 NAMES = tuple(field.name for field in fields(Switches))
 
+REMOVED_NAMES = ("lock_leases", "row_claims", "busy_queues")
+"""Switches of version 0.2.0 that a configuration may still name. They have no effect."""
+
 
 def turn_off(names: Collection[str]) -> None:
     """Disable the named optimizations (every one if `names` contains "all") and enable the rest."""

@@ -675,7 +675,7 @@ def _check(model: type[Settings], values: dict[str, Any], source: str, *, strict
     except ValueError as error:
         raise ConfigError(f"{source}: {error}") from error
     for name in getattr(converted, "optimizations_off", ()):
-        if name != "all" and name not in optimizations.NAMES:
+        if name not in ("all", *optimizations.NAMES, *optimizations.REMOVED_NAMES):
             known = ", ".join(optimizations.NAMES)
             raise ConfigError(f"{source}: optimizations_off: unknown optimization {name!r}; use all, or any of {known}")
     if any(memberships := [getattr(converted, key, ()) for key in ("source_vpcs", "organizations")]):

@@ -652,6 +652,9 @@ class SystemInformation(Protocol):
     def database_activity(self, database: int) -> DatabaseActivity:
         """Return the activity counters of the database with this OID."""
 
+    def lock_moves(self) -> Mapping[int, int]:
+        """Return how often this region has awaited another one for each table's row locks, by storage ID."""
+
     def locks(self) -> Iterable[LockRow]:
         """Return all locks that sessions hold or are waiting for."""
 

@@ -12,7 +12,8 @@ import math
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from hashlib import blake2b
-from operator import add, attrgetter
+from itertools import zip_longest
+from operator import attrgetter
 from pathlib import Path
 from typing import NamedTuple
 
@@ -111,7 +112,8 @@ class StatementTimings:
         self.cpu_seconds += other.cpu_seconds
         self.bytes_read += other.bytes_read
         self.bytes_written += other.bytes_written
-        self.region_seconds = tuple(map(add, self.region_seconds, other.region_seconds))
+        # The statistics that an earlier release has saved have fewer causes.
+        self.region_seconds = tuple(map(sum, zip_longest(self.region_seconds, other.region_seconds, fillvalue=0.0)))
 
     def _add(self, count: int, mean: float, squares: float, shortest: float, longest: float) -> None:
         apart, calls = mean - self.mean, self.calls + count

@@ -606,6 +606,10 @@ _BEYOND = "A search compares all rows if it has too few after this many"
 _STRONGER = "Every commit is durable before it is acknowledged, regardless of this setting."
 
 _WITHOUT_EFFECT: tuple[Definition, ...] = (
+    Definition(
+        "boreal.cross_region_locks", "always", _choice, "READ COMMITTED always locks rows in all regions.",
+        values=("auto", "always"),
+    ),
     Definition("jit", "off", _boolean, "Plans are always compiled, to Python."),
     Definition("constraint_exclusion", "partition", _boolean_or_choice, _PLANNER, values=("partition", "on", "off")),
     Definition(

@@ -1,15 +1,17 @@
-"""The time for which a session of a multi-region cluster waits before COMMIT because there are other regions."""
+"""The time for which a session of a multi-region cluster waits because there are other regions."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from time import perf_counter
 from typing import ParamSpec
 
 Arguments = ParamSpec("Arguments")
 
-CAUSES = ("read_barrier", "commit_in_flight", "lock")
-READ_BARRIER, COMMIT_IN_FLIGHT, LOCK = range(len(CAUSES))
+CAUSES = ("read_barrier", "commit_in_flight", "lock", "sequence", "transaction_id", "commit", "request")
+"""See docs/concepts/regions.md. New causes go last, because saved statistics list them by position."""
+READ_BARRIER, COMMIT_IN_FLIGHT, LOCK, SEQUENCE, TRANSACTION_ID, COMMIT, REQUEST = range(len(CAUSES))
 
 
 class RegionWaits:
@@ -48,3 +50,16 @@ class RegionWaits:
             done(*arguments, **options)
 
         return end
+
+
+@contextmanager
+def timed_as(cause: int, waits: RegionWaits | None) -> Iterator[None]:
+    """Count the duration of a `with` block as a wait. `waits` is None in a cluster of one region."""
+    if waits is None:
+        yield
+        return
+    end = waits.timed(cause, lambda: None)
+    try:
+        yield
+    finally:
+        end()

@@ -20,7 +20,7 @@ SLOTS_STORAGE_ID = 5
 NOTIFICATIONS_STORAGE_ID = 6
 """Index 0 is the notifications, and 1 is `storage.encoding.sequence_marks`. It is `journal.event.OBSERVED`."""
 LOCKS_STORAGE_ID = 7
-"""Advisory locks (`frontend.services.locks.cluster_locks`)."""
+"""The advisory locks of version 0.2.0. Its journals and backups still have such rows."""
 PRESENCE_STORAGE_ID = 8
 """Which nodes have sessions in which databases (`frontend.services.database_usage`)."""
 JOBS_STORAGE_ID = 9

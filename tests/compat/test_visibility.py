@@ -22,6 +22,7 @@ PUBLICLY_READABLE = {
     "sys.iam_pg_role_mappings": "who may be which role, which pg_auth_members shows every role, too",
     "sys.journal": "changes of tables that the role may read",
     "sys.jobs": "what others have asked for without its details",
+    "sys.lock_moves": "the tables that the role may read",
     "sys.ranges": "has rows for members of pg_read_all_stats only",
     "sys.schema_changes": "changes of objects that the role owns",
     "sys.sessions": "process IDs, which pg_stat_activity shows every role, too, their nodes, and its own principals",

@@ -57,7 +57,7 @@ operation; a pgbench run is one operation. They are the CPU time of the node and
 names another measure, which is taken once. The data is {DATA_SET}.
 
 Workloads with gateways or storage nodes run on a fixed set of nodes, without a fleet. Those with two regions run on a
-fleet, but the rows of the commits b2439a34 and e8982614 were measured on three members without one.
+fleet, but the rows of the commit b2439a34 were measured on three members without one.
 
 A ratio says what one optimization gains on one workload, not how much faster an application becomes. An optimization
 that stays below 1.5 here and gains nothing on the standard benchmarks (`--standard`) should be deleted, unless a
@@ -195,22 +195,6 @@ def leader_latency_ms(workload: Workload, off: str) -> float:
             return (time.perf_counter() - began) * 1000 / count
 
 
-def queue_latency_ms(workload: Workload, off: str) -> float:
-    """Return the mean latency of the operation in both regions of a new cluster, while the first row is locked."""
-    with three_regions({"optimizations_off": off.split()}) as regions, ExitStack() as stack:
-        make_tables(regions)
-        holder = stack.enter_context(regions.leader.connect())
-        holder.execute("BEGIN")
-        holder.execute("SELECT FROM load ORDER BY id LIMIT 1 FOR UPDATE")
-        sides, count = [Side(each.target) for each in (regions.leader, regions.other)], 400
-        for session in [session for side in sides for session in side.sessions.values()]:
-            stack.enter_context(session)
-        began = time.perf_counter()
-        for number in range(count):
-            workload.operation(sides[number % 2], Random(number))
-        return (time.perf_counter() - began) * 1000 / count
-
-
 def compare_clusters(name: str, workload: Workload, size: tuple[int, int]) -> Result:
     """Run a workload on a cluster with one switch off, and on one with all switches on."""
     off, on = (member_output_kb(workload, *size, each) for each in (name, ""))
@@ -264,8 +248,7 @@ def _measure_alone(name: str) -> Result | None:
     if name == "plan_warm_up":
         slow, fast = (1000 * each.first for each in restarts.compare([restarts.WITHOUT_WARM_UP, boreal_server]))
     elif workload.measure == "latency":
-        latency_ms = queue_latency_ms if name == "busy_queues" else leader_latency_ms
-        slow, fast = (latency_ms(workload, each) for each in (name, ""))
+        slow, fast = (leader_latency_ms(workload, each) for each in (name, ""))
     else:
         return None
     return Result(workload, slow, fast, slow / fast)

@@ -129,22 +129,6 @@ def _insert_rows(side: Side, chance: Random) -> None:
         side.sessions[False].execute("INSERT INTO document VALUES (%s, %s)", (number, chance.randbytes(1000)))
 
 
-_LOADED = "CREATE TABLE IF NOT EXISTS loaded (id int PRIMARY KEY, name text)"
-
-
-def _load_rows(side: Side, chance: Random) -> None:
-    session = side.sessions[False]
-    with session.transaction():
-        last = int(str(session.execute("SELECT coalesce(max(id), 0) FROM loaded").fetchall()[0][0]))
-        for number in range(last + 1, last + 101):
-            session.execute("INSERT INTO loaded VALUES (%s, %s)", (number, f"row {number}"))
-
-
-def _load_at_both(side: Side, chance: Random) -> None:
-    _load_rows(side, chance)
-    side.sessions[True].execute("INSERT INTO loaded SELECT max(id) + 1 FROM loaded")
-
-
 def _application(query: Query) -> Workload:
     return Workload(
         f"{query.mapper}: {query.name}", lambda side, _: side.session(query).execute(query.text.encode(), query.values)
@@ -502,7 +486,6 @@ WORKLOADS: dict[str, Workload] = {
         measure="bytes that the member sends",
         cluster=(16, 1),
     ),
-    "lock_leases": Workload("100 inserts in one transaction, at a secondary process", _load_rows, _LOADED, processes=2),
     # Sessions
     "literal_lifting": sql("one order by its key, as a literal", _POINT_READ, in_text=True),
     "list_lifting": Workload("products by an IN list of 10 to 500 keys", _in_list),
@@ -541,15 +524,8 @@ WORKLOADS: dict[str, Workload] = {
         "customer by key, at a secondary process", "SELECT * FROM customer WHERE id = {active}"
     )._replace(processes=2),
     "direct_reads": sql("one order by its key, at a secondary process", _POINT_READ)._replace(processes=2),
-    "row_claims": Workload(
-        "100 inserts at a secondary process, and one at the main process", _load_at_both, _LOADED, processes=2
-    ),
     "waits_by_key": sql(
         "row by key at the leader, while a region 12 ms away updates other rows", "SELECT n FROM counters WHERE id = 1"
-    )._replace(measure="latency"),
-    "busy_queues": script(
-        "SKIP LOCKED behind a locked row, in turn in two regions 12 ms apart",
-        "BEGIN; SELECT FROM load ORDER BY id LIMIT 1 FOR UPDATE SKIP LOCKED; ROLLBACK",
     )._replace(measure="latency"),
 }
 

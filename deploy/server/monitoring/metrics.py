@@ -496,8 +496,9 @@ METRICS: tuple[Metric, ...] = (
     ),
     counter(
         "boreal_region_wait_seconds",
-        "Time for which statements have waited because the cluster has other regions, by cause: `read_barrier`, "
-        "`commit_in_flight` or `lock`. COMMIT is not included.",
+        "Time for which statements have waited because the cluster has other regions, by cause: "
+        + ", ".join([f"`{cause}`" for cause in CAUSES])
+        + ".",
         _served(lambda services: dict(zip(CAUSES, services.region_wait_seconds, strict=True))),
         labels=("cause",),
         combine=add,

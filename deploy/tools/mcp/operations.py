@@ -25,7 +25,7 @@ _HEALTH_CHECKS = {
     "lock_waits": (
         "Some sessions are waiting for locks.",
         """SELECT pid, pg_blocking_pids(pid) AS blocked_by, query FROM pg_stat_activity
-           WHERE cardinality(pg_blocking_pids(pid)) > 0""",
+           WHERE pid IN (SELECT pid FROM pg_locks WHERE NOT granted)""",
     ),
     "connections": (
         "More than 80% of this node's connections are in use.",

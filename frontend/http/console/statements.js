@@ -68,9 +68,11 @@ export const READABLE_AGE = `
 export const PRIVILEGES = `
   SELECT pg_has_role('pg_read_all_stats', 'USAGE') AS sees_all`;
 
+// pg_blocking_pids asks all regions, so it is called only for the sessions that wait.
 export const SESSIONS = `
   SELECT pid, usename AS role, datname AS database, application_name AS application, state, left(query, 2000) AS query,
-    wait_event, array_to_string(pg_blocking_pids(pid), ', ') AS blockers,
+    wait_event, CASE WHEN pid IN (SELECT pid FROM pg_locks WHERE NOT granted)
+      THEN array_to_string(pg_blocking_pids(pid), ', ') END AS blockers,
     extract(epoch FROM clock_timestamp() - state_change) * 1000 AS state_ms,
     extract(epoch FROM clock_timestamp() - xact_start) * 1000 AS transaction_ms
   FROM pg_stat_activity WHERE pid <> pg_backend_pid()
@@ -82,9 +84,13 @@ export const TERMINATE = `SELECT pg_terminate_backend($1::int)`;
 
 export const STATEMENTS = `
   SELECT left(query, 2000) AS query, pg_get_userbyid(userid) AS role, calls, total_exec_time AS total_ms,
-    mean_exec_time AS mean_ms, bytes_read, bytes_written, total_dpu
+    mean_exec_time AS mean_ms, bytes_read, bytes_written, total_dpu, read_barrier_ms, commit_in_flight_ms,
+    cross_region_lock_ms AS lock_ms, sequence_ms, transaction_id_ms, commit_ms, request_ms
   FROM sys.statements WHERE query NOT LIKE '/* boreal console */%' AND query NOT LIKE '/* boreal mcp */%'
   ORDER BY total_dpu DESC LIMIT 50`;
+
+export const LOCK_MOVES = `
+  SELECT schema_name || '.' || table_name AS relation, moves FROM sys.lock_moves ORDER BY moves DESC LIMIT 50`;
 
 export const CONFLICTS = `
   SELECT "schema" || '.' || "table" AS relation, key, kind, count(*) AS count,

@@ -136,7 +136,8 @@ class SessionLocks:
             if self._takeovers is not None:
                 held.holding = self._takeovers.add(held.key, held.mode, self._schedule_termination)
                 if self._takeovers.is_needed:
-                    yield from self._session.wait_for_verdict(partial(self._take_over, self._takeovers, held))
+                    take_over = partial(self._take_over, self._takeovers, held)
+                    yield from self._session.wait_for_verdict(take_over, cause=LOCK)
         except BaseException:
             if len(self.locked_keys) > lock_count:  # The grant has come together with the interruption.
                 self._release(held)

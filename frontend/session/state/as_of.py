@@ -44,6 +44,7 @@ from frontend.sql.executor.state import ExecutionState
 from frontend.sql.functions.dates.datetime_arithmetic import timestamptz_plus_interval
 from frontend.sql.parser import ast
 from frontend.sql.plan.walk import SUBQUERIES, walk
+from frontend.transaction.region_waits import READ_BARRIER, timed_as
 from frontend.transaction.transaction import Transaction
 from frontend.types import oids
 from frontend.types.datetime_input import parse_timestamptz
@@ -188,8 +189,9 @@ def _wait_for_position(context: SessionContext, position: int) -> Generator[Sign
     if position > context.services.view.frontier.position and reads.waits:
         answers: list[SqlError | None] = []
         reads.barrier(answers.append)
-        while not answers:
-            yield _WAIT_SECONDS
+        with timed_as(READ_BARRIER, context.block.meter.region_waits):
+            while not answers:
+                yield _WAIT_SECONDS
 
 
 def _require_position(context: SessionContext, clause: ast.AsOf, position: int) -> None:

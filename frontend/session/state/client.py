@@ -30,6 +30,7 @@ from frontend.session.state.prepared import Statements
 from frontend.session.state.replies import Replies, Timer
 from frontend.session.state.retry import StatementRetry
 from frontend.session.state.runner import Runner
+from frontend.session.state.sequence_functions import TimedReservations
 from frontend.session.state.slots import SessionSlots
 from frontend.session.state.throttle import Throttle
 from frontend.session.state.transaction_block import TransactionBlock
@@ -78,7 +79,8 @@ class Client:
             self.meter.region_waits = RegionWaits(services.region_wait_seconds, lambda: connection.batches)
         self.tasks = self.tasks_class(connection, self.meter)
         self.block = TransactionBlock(self, services, self.settings, self.meter, login.database)
-        sequences = services.sequences.session(self.tasks)
+        waits = self.meter.region_waits
+        sequences = services.sequences.session(self.tasks if waits is None else TimedReservations(self.tasks, waits))
         self.context = SessionContext(
             connection, services, self.settings, self.block, sequences, login.role, self.tasks.hold_back
         )

@@ -28,6 +28,7 @@ from frontend.transaction.commit_errors import OC000, late_duplicate, refusal, r
 from frontend.transaction.conflict_log import Conflict
 from frontend.transaction.lock_requests import lock_for_commit
 from frontend.transaction.messages import put_sequence_marks
+from frontend.transaction.region_waits import COMMIT, TRANSACTION_ID, timed_as
 from frontend.transaction.temporary import TemporaryObjects
 from frontend.transaction.transaction import Transaction
 from frontend.wire.internal_errors import as_sql_error
@@ -155,7 +156,8 @@ class SessionCommit:
         transaction = self._block.current()
         is_tracked = self._block.newest.catalog.database_oid in self._services.transactions.tracking_polls
         entry = self.start_registration(is_late=transaction.must_propose and not is_tracked)
-        waiting.wait(entry.decided)
+        with timed_as(TRANSACTION_ID, self._block.meter.region_waits):
+            waiting.wait(entry.decided)
         if entry.refusal is not None:
             self.registration = None
             if entry.refusal.outcome in (*_TRANSIENT, Outcome.UNKNOWN):
@@ -360,6 +362,18 @@ class SessionCommit:
     def _end_abandoned(self, error: SqlError | None) -> None:
         if error is not None:
             self._block.end(False)
+
+
+class RegionCommit(SessionCommit):
+    """The commits of a session in a cluster with several regions, which count as waits for those."""
+
+    __slots__ = ()
+
+    def start(self, proposing: Callable[[], None], done: Done) -> bool:
+        """Commit the transaction as `SessionCommit.start` does, and time the wait for `done`."""
+        waits = self._block.meter.region_waits
+        assert waits is not None
+        return super().start(proposing, waits.timed(COMMIT, done))
 
 
 def _is_unguarded_insert(transaction: Transaction, key: bytes) -> bool:

@@ -6,6 +6,7 @@ from collections.abc import Callable, Set
 from typing import TYPE_CHECKING
 
 from frontend.services.region import ANSWER_SECONDS_MAX
+from frontend.transaction.region_waits import REQUEST, timed_as
 from journal.channel import Body, Kind, Result
 
 if TYPE_CHECKING:
@@ -28,13 +29,14 @@ def ask_region(
 
     Args:
         is_final: Checks whether a reply makes the remaining ones unnecessary.
-        among: Ask only the nodes with these names.
+        among: Ask only the nodes with these names, which may be in any region.
 
     Raises:
         SqlError: The statement was canceled or timed out.
     """
     tasks, region = client.tasks, client.services.region
     expected = {name for name in (*region.links, *region.lost_at) if among is None or name in among}
+    is_distant = among is not None and not among.isdisjoint(region.distant_links)
     found: list[dict[str, Result]] = []
     is_waiting = False
 
@@ -46,8 +48,9 @@ def ask_region(
     region.ask_all(kind, body, done, seconds_max=ANSWER_SECONDS_MAX, is_final=is_final, among=among)
     is_waiting = True
     try:
-        while not found:
-            tasks.wait_for_wake(1.0)
+        with timed_as(REQUEST, client.meter.region_waits if is_distant else None):
+            while not found:
+                tasks.wait_for_wake(1.0)
     finally:
         is_waiting = False
     missed = expected.difference(found[0]) & {*region.links, *region.lost_at}  # not those that have left on purpose

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from frontend.access.privileges import denied
 from frontend.errors import SqlError
 from frontend.locks.table import KEY_SHARE, UPDATE, LockConflict, MustRetry
+from frontend.transaction.region_waits import SEQUENCE, RegionWaits, timed_as
 from journal.event import LockStrength
 from storage.catalog.objects import Sequence as SequenceRecord
 from storage.catalog.objects import is_temporary
@@ -21,6 +22,25 @@ if TYPE_CHECKING:
     from frontend.offload.worker_pool import WorkerPool
     from frontend.session.state.transaction_block import TransactionBlock
     from storage.catalog.catalog import Catalog
+
+
+class TimedReservations:
+    """A `frontend.sql.ddl.sequence_allocator.SuspendableTask` that counts its waits as waits for other regions."""
+
+    __slots__ = ("_tasks", "_waits")
+
+    def __init__(self, tasks: TaskRunner, waits: RegionWaits) -> None:
+        self._tasks, self._waits = tasks, waits
+
+    def wait_for_wake(self, seconds: float) -> None:
+        with timed_as(SEQUENCE, self._waits):
+            self._tasks.wait_for_wake(seconds)
+
+    def wake(self) -> None:
+        self._tasks.wake()
+
+    def abandon_attempt(self) -> None:
+        self._tasks.abandon_attempt()
 
 
 class SessionSequenceFunctions:

@@ -16,6 +16,7 @@ from frontend.evaluation.system_information import Steps
 from frontend.offload.tasks import Wakeup
 from frontend.stream.output_options import PLUGIN
 from frontend.stream.slots import ConsistentPoint, Done, Slot, other_timeline, point_now
+from frontend.transaction.region_waits import COMMIT, timed_as
 from journal.event import Verdict
 
 if TYPE_CHECKING:
@@ -82,12 +83,15 @@ class SessionSlots:
 
     # ── waiting ────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def wait_for_verdict(self, begin: Callable[[Done], None], undo: Callable[[], None] | None = None) -> Steps[None]:
+    def wait_for_verdict(
+        self, begin: Callable[[Done], None], undo: Callable[[], None] | None = None, *, cause: int = COMMIT
+    ) -> Steps[None]:
         """Start a journal operation and wait for its verdict. Raise its error if it fails.
 
         Args:
             begin: Starts the operation, and receives the callback for the verdict.
             undo: Called if the operation commits after the statement was canceled or the client disconnected.
+            cause: What the wait counts as, if there are other regions.
         """
         results: list[SqlError | Verdict] = []
         wakeup, is_gone = Wakeup(self._tasks), False
@@ -100,8 +104,9 @@ class SessionSlots:
 
         begin(done)
         try:
-            while not results:
-                yield from wakeup.sleep(POLL_SECONDS)
+            with timed_as(cause, self.context.block.meter.region_waits):
+                while not results:
+                    yield from wakeup.sleep(POLL_SECONDS)
         finally:
             is_gone = not results
         if isinstance(results[0], SqlError):

@@ -27,6 +27,7 @@ from frontend.services.transaction_registry import Registration, tracking_key
 from frontend.session.state.block_state import FAILED
 from frontend.session.state.client import Client, clients_of
 from frontend.transaction.commit_errors import refusal
+from frontend.transaction.region_waits import TRANSACTION_ID, timed_as
 from frontend.transaction.schema_checks import check_id
 from journal.channel import Kind
 from journal.event import Event, Outcome, Proposal, Verdict, WriteKind
@@ -94,7 +95,8 @@ def require_tracking(client: Client, *, runs_again: bool) -> bool:
         _write_row(services, database, b"1", [], done)
     else:
         _track_everywhere(client, done, runs_again=runs_again)
-    waiting.wait(decided)
+    with timed_as(TRANSACTION_ID, client.meter.region_waits):
+        waiting.wait(decided)
 
     # Another reader may have written the row first. If a renewal has failed, the next statement repeats it.
     if not services.transactions.tracked_since(database, services.view.snapshot):

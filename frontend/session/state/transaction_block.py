@@ -28,7 +28,7 @@ from frontend.evaluation.strong_reads import BarrierDone
 from frontend.locks.table import MustRetry
 from frontend.session.state.block_state import ENDED, FAILED, IDLE, IMPLICIT, TRANSITIONS, Event
 from frontend.session.state.clock import postgres_now
-from frontend.session.state.commit import SessionCommit
+from frontend.session.state.commit import RegionCommit, SessionCommit
 from frontend.session.state.current_statement import CurrentStatement
 from frontend.session.state.deferred_constraints import DeferredConstraints
 from frontend.session.state.lock_release import LARGE_BYTES, IncrementalRelease, free_temporary_rows, release_locks
@@ -113,7 +113,8 @@ class TransactionBlock:
         self.statement = CurrentStatement(
             self, services, settings, modes, constraints, participants, self.savepoints, restorers
         )
-        self.commit = SessionCommit(self, services, settings, modes, participants)
+        commit_class = SessionCommit if meter.region_waits is None else RegionCommit
+        self.commit = commit_class(self, services, settings, modes, participants)
         self.read_from(services.view.store)
 
     # ── snapshot and schema ──────────────────────────────────────────────────────────────────────────────────────────

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Generator, Iterator
+from collections.abc import Generator, Iterator, Mapping
 from contextlib import closing
 from functools import partial
 from pathlib import Path
@@ -58,6 +58,7 @@ from frontend.stream.undo import undo_statements
 from frontend.transaction.commit_errors import refusal
 from frontend.transaction.messages import emit_message, queue_notification
 from frontend.transaction.read_set import ALL_TABLES
+from frontend.transaction.region_waits import REQUEST, timed_as
 from frontend.transaction.transaction import Transaction
 from frontend.types.datetime import UNIX_EPOCH_MICROSECONDS
 from frontend.types.snapshots import make_snapshot
@@ -231,18 +232,20 @@ class SessionInformation:
         elif services.status_requests.is_own(ticket):
             status = local_status(services, ticket)
         elif ticket != txid or (status := (yield from self._look_up(txid, fences=False))) == "in progress":
-            status = yield from services.status_requests.ask(ticket)
+            with timed_as(REQUEST, self._client.meter.region_waits):
+                status = yield from services.status_requests.ask(ticket)
         return (yield from self._look_up(txid, fences=True)) if status == ENDED else status
 
     def _look_up(self, txid: int, *, fences: bool) -> Steps[str]:
         answers: list[str] = []
         self._client.services.backend.journal.resolve(txid, answers.append, fences=fences)
         waited = 0.0
-        while not answers:
-            if waited > STATUS_SECONDS_MAX:
-                return "unknown"
-            yield STATUS_WAIT_SECONDS
-            waited += STATUS_WAIT_SECONDS
+        with timed_as(REQUEST, self._client.meter.region_waits):
+            while not answers:
+                if waited > STATUS_SECONDS_MAX:
+                    return "unknown"
+                yield STATUS_WAIT_SECONDS
+                waited += STATUS_WAIT_SECONDS
         return answers[0]
 
     @runs_in_node
@@ -454,6 +457,11 @@ class SessionInformation:
     def database_activity(self, database: int) -> DatabaseActivity:
         """Return the activity counters of the database with this OID (pg_stat_database)."""
         return node_statistics.database_activity(self._client, database)
+
+    @runs_in_node
+    def lock_moves(self) -> Mapping[int, int]:
+        """Return the counts of sys.lock_moves by storage ID."""
+        return node_statistics.lock_moves(self._client)
 
     @runs_in_node
     def locks(self) -> list[LockRow]:

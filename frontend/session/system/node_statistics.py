@@ -2,11 +2,12 @@
 
 A statement asks the node's other processes when it needs their counts, so its own earlier statements are always
 included. The functions wait for the answers, and so must not run in a forked worker if `Region.siblings` is not empty.
+`lock_moves` covers the whole region, because its nodes get lock tokens together.
 """
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterator
 from itertools import chain
 from typing import TYPE_CHECKING
@@ -30,6 +31,7 @@ _RESET = Kind[tuple[int, int, int], bool]("reset statement statistics")
 _DATABASE = Kind[int, DatabaseActivity]("database activity")
 _TABLE = Kind[tuple[int, int], list[TableActivity]]("table activity")
 _SLOTS = Kind[int, dict[str, SlotCounters]]("slot counters")
+_MOVES = Kind[int, dict[int, int]]("lock moves")
 
 
 def serve_statistics(services: Services) -> None:
@@ -52,6 +54,7 @@ def serve_statistics(services: Services) -> None:
     region.serve(_DATABASE, lambda link, database, reply: reply(_database_here(services, database)))
     region.serve(_TABLE, lambda link, wanted, reply: reply(of_table(*wanted)))
     region.serve(_SLOTS, lambda link, _, reply: reply(services.slots.counters))
+    region.serve(_MOVES, lambda link, _, reply: reply(dict(services.row_locks.moves)))
 
 
 def statements(client: Client) -> Iterator[StatementRow]:
@@ -100,6 +103,11 @@ def table_activity(client: Client, table: Table) -> TableActivity:
     main = client.services.region.main
     found = ask_region(client, _TABLE, (table.oid, table.storage), among={main}).get(main)
     return found[0] if found else client.services.statistics.activity(table)
+
+
+def lock_moves(client: Client) -> Counter[int]:
+    """Return how often the region's nodes have awaited another region for row locks, by the table's storage ID."""
+    return sum(map(Counter, ask_region(client, _MOVES, 0).values()), client.services.row_locks.moves.copy())
 
 
 def slot_counters(client: Client) -> defaultdict[str, SlotCounters]:

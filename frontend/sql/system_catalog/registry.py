@@ -479,9 +479,14 @@ _SYS_COLUMNS: dict[str, tuple[tuple[str, int], ...]] = {
         ("read_barrier_ms", 701),
         ("commit_in_flight_ms", 701),
         ("cross_region_lock_ms", 701),
+        ("sequence_ms", 701),
+        ("transaction_id_ms", 701),
+        ("commit_ms", 701),
+        ("request_ms", 701),
     ),
 }
 _SYS_COLUMNS["schema_changes"] = (*_SYS_COLUMNS["journal"][:9], ("name", 25), ("operation", 25), ("kind", 25))
+_SYS_COLUMNS["lock_moves"] = (*_SYS_COLUMNS["storage"][:3], ("moves", 20))
 
 
 @cache

@@ -23,7 +23,7 @@ def whole_pages(size: int) -> int:
 def table_sizes(context: Context, table: Table) -> dict[bytes, int]:
     """Return the sizes of a table's rows and then of each index that has entries of its own, by key prefix."""
     sizes = logical_sizes.finish(context.system.measure_sizes(table))
-    shown = int if _sees_exact_size(context.principal, table) else whole_pages
+    shown = int if sees_all_rows(context.principal, table) else whole_pages
     return {prefix: shown(sizes.get(prefix, 0)) for prefix in logical_sizes.prefixes_of(context.catalog, table)}
 
 
@@ -38,12 +38,13 @@ def database_size(context: Context, oid: int) -> int:
     sizes = logical_sizes.finish(context.system.measure_sizes())
     principal, total = Principal(catalog, context.principal.role), 0  # pg_database_owner differs by database
     for table in catalog.all_of(Table):
-        shown = int if _sees_exact_size(principal, table) else whole_pages
+        shown = int if sees_all_rows(principal, table) else whole_pages
         total += sum([shown(sizes.get(prefix, 0)) for prefix in logical_sizes.prefixes_of(catalog, table)])
     return total + whole_pages(sizes.get(keys.large_objects_prefix(oid), 0))
 
 
-def _sees_exact_size(principal: Principal, table: Table) -> bool:
+def sees_all_rows(principal: Principal, table: Table) -> bool:
+    """Check whether a role may see figures that reveal single writes to a table."""
     return principal.has_privileges_of(READ_ALL_STATS_ROLE_OID) or (
         "r" in principal.relation_privileges(table) and not is_secured(table, principal)
     )

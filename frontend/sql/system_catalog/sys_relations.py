@@ -14,7 +14,7 @@ from frontend.sql.system_catalog.object_ddl import schema_name
 from frontend.sql.system_catalog.registry import Row, batches_of, rows_of
 from frontend.sql.system_catalog.relations import CLASS_OID
 from frontend.sql.system_catalog.sessions import sees_session_of, sessions_and_streams
-from frontend.sql.system_catalog.sizes import database_size, table_sizes, whole_pages
+from frontend.sql.system_catalog.sizes import database_size, sees_all_rows, table_sizes, whole_pages
 from frontend.types.datetime import UNIX_EPOCH_MICROSECONDS
 from storage.catalog.objects import READ_ALL_STATS_ROLE_OID, Table
 from storage.encoding import keys
@@ -64,7 +64,7 @@ def _statements(context: Context) -> Iterator[Row]:
     """The main columns of pg_stat_statements, for the roles whose sessions the current role may see.
 
     This relation needs no extension, and no role can put a view of its own in its place. Tools should read it.
-    The last three columns are the [waits for other regions](../concepts/regions.md#finding-waits).
+    The columns whose names end in `_ms` are the [waits for other regions](../concepts/regions.md#finding-waits).
     """
     for each in context.system.statements():
         if sees_session_of(context, each.role):
@@ -86,6 +86,20 @@ def _storage(context: Context) -> Iterator[Row]:
             if not index.holds_rows:
                 size = sum([sizes.get(keys.prefix(item.storage, each), 0) for each in index.index_ids])
                 yield (schema, item.name, item.oid, item.storage, index.name, index.index_id, size)
+
+
+@rows_of("sys", "lock_moves", from_catalog=False)
+def _lock_moves(context: Context) -> Iterator[Row]:
+    """The tables of this database whose row locks [move between regions](../concepts/regions.md#tables-that-move).
+
+    `moves` counts how often this region's nodes have waited for another region to lock rows of the table. A node's
+    count begins again when it starts, and when the table is truncated or rewritten. A role sees the tables of which it
+    may read all rows, and a member of pg_read_all_stats sees all.
+    """
+    catalog, moves = context.catalog, context.system.lock_moves()
+    for item in catalog.all_of(Table):
+        if item.storage in moves and sees_all_rows(context.principal, item):
+            yield (schema_name(catalog, item), item.name, item.oid, moves[item.storage])
 
 
 @rows_of("sys", "ranges", from_catalog=False)

@@ -246,4 +246,4 @@ def test_values_that_would_crash_a_single_node(key: str, value: str) -> None:
 
 
 def test_a_removed_optimization_can_still_be_turned_off() -> None:
-    assert load(None, {"BOREAL_OPTIMIZATIONS_OFF": "row_pages"}, {}).execution.optimizations_off == ("row_pages",)
+    assert load(None, {"BOREAL_OPTIMIZATIONS_OFF": "row_claims"}, {}).execution.optimizations_off == ("row_claims",)

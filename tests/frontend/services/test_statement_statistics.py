@@ -16,6 +16,7 @@ import pytest
 
 from frontend.services import statement_statistics
 from frontend.services.statement_statistics import LATEST_MAX, StatementStatistics
+from frontend.transaction.region_waits import CAUSES
 from tests.compat.test_pg_dump import run
 from tests.server import Server
 
@@ -154,3 +155,11 @@ def test_entry_without_executions_has_no_row() -> None:
     statistics.reset(0, 0, row.number)
     pending.latest.append(0.002)
     assert [each.number for each in statistics.rows()] == [pending.query_id]
+
+
+def test_statistics_that_were_saved_with_fewer_causes_of_waits_get_all() -> None:
+    old, new = StatementStatistics(), StatementStatistics()
+    old.add(10, 5, "select a from t", 0.001).region_seconds = (1.0, 2.0, 3.0)
+    new.merge(old.entries())
+    (row,) = new.rows()
+    assert row.region_waits_ms == (1000, 2000, 3000, *[0] * (len(CAUSES) - 3))

@@ -138,6 +138,7 @@ ODD_ZONES = (
 DIFFERENT = {
     "boreal.analytics": "PostgreSQL has none",
     "boreal.commit_failure_share": "PostgreSQL has none",
+    "boreal.cross_region_locks": "PostgreSQL has none",
     "boreal.dpu_per_minute": "PostgreSQL has none",
     "boreal.metadata": "PostgreSQL has none",
     "boreal.read_only_session": "PostgreSQL has none",

@@ -334,6 +334,9 @@ class TestSession:
     def database_activity(self, database: int) -> DatabaseActivity:
         return DatabaseActivity()
 
+    def lock_moves(self) -> dict[int, int]:
+        return {}
+
     def locks(self) -> Iterable[LockRow]:
         return []
 

@@ -1,4 +1,4 @@
-// The Activity page: the sessions, lock waits, statements and conflicts of this node, and the database's jobs.
+// The Activity page: the sessions, lock waits, statements and conflicts of this node, lock moves, and the database's jobs.
 
 import { Badge, Card, Code, Dialog, Empty, Failure, Loaded, Notice, Page, Table } from "../components.js";
 import { bytes, count, duration, number, time } from "../format.js";
@@ -28,6 +28,27 @@ const STATEMENT_COLUMNS = [
   ["Written", (row) => bytes(row.bytes_written), "number"],
 ];
 
+const REGION_CAUSES = ["read_barrier", "commit_in_flight", "lock", "sequence", "transaction_id", "commit", "request"];
+
+// The waits of a statement for other regions, the longest first.
+const regionWaits = (row) => REGION_CAUSES
+  .map((cause) => [cause.replaceAll("_", " "), Number(row[`${cause}_ms`])])
+  .filter(([, ms]) => ms >= 1)
+  .sort((first, second) => second[1] - first[1]);
+
+const REGION_COLUMN = [
+  "Waits for other regions",
+  (row) => regionWaits(row).map(([cause, ms]) => html`<div>${cause} ${duration(ms)}</div>`),
+];
+
+const statementColumns = (rows) =>
+  (rows.some((row) => regionWaits(row).length > 0) ? [...STATEMENT_COLUMNS, REGION_COLUMN] : STATEMENT_COLUMNS);
+
+const MOVE_COLUMNS = [
+  ["Table", (row) => row.relation, "wide"],
+  ["Moves", (row) => number(row.moves), "number"],
+];
+
 const CONFLICT_COLUMNS = [
   ["Table", (row) => row.relation],
   ["Key", (row) => (row.key ? html`<code>${row.key}</code>` : `${row.kind} conflict`), "wide"],
@@ -50,6 +71,7 @@ export function ActivityPage({ account }) {
   const privileges = usePolling(() => session.rows(sql.PRIVILEGES), [session]);
   const sessions = usePolling(() => session.rows(sql.SESSIONS), [session], SESSIONS_POLL_MS);
   const statements = usePolling(() => session.rows(sql.STATEMENTS), [session], OTHER_POLL_MS);
+  const moves = usePolling(() => session.rows(sql.LOCK_MOVES), [session], OTHER_POLL_MS);
   const conflicts = usePolling(() => session.rows(sql.CONFLICTS), [session], OTHER_POLL_MS);
   const jobs = usePolling(() => session.rows(sql.JOBS), [session], OTHER_POLL_MS);
   return html`
@@ -61,7 +83,7 @@ export function ActivityPage({ account }) {
       <${Sessions} account=${account} session=${session} sessions=${sessions} />
       <${Card} title="Statements by cost" note="The top 50 in sys.statements">
         <${Loaded} from=${statements}>${(rows) => html`
-          <${Table} label="Statements" columns=${STATEMENT_COLUMNS} rows=${rows}>
+          <${Table} label="Statements" columns=${statementColumns(rows)} rows=${rows}>
             <${Empty} title="No statements are recorded">
               ${isStrict(account) ? "The profile dsql-strict records none. The Usage page shows cost by role." : html`
                 <p>A superuser can start recording, for sessions that begin afterward:</p>
@@ -70,6 +92,11 @@ export function ActivityPage({ account }) {
           <//>`}
         <//>
       <//>
+      <${Failure} error=${moves.error} />
+      ${moves.data?.length > 0 && html`
+        <${Card} title="Lock moves" note="How often this region has waited for row locks that another one used last">
+          <${Table} label="Lock moves" columns=${MOVE_COLUMNS} rows=${moves.data} />
+        <//>`}
       <${Card} title="Conflicts" note="Transactions that failed with 40001, by table and key">
         <${Loaded} from=${conflicts}>${(rows) => html`
           <${Table} label="Conflicts" columns=${CONFLICT_COLUMNS} rows=${rows}>

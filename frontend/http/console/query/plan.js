@@ -19,6 +19,8 @@ export function Plan({ document }) {
   const items = [
     ["Planner cost", number(root["Total Cost"])],
     ...times.map((name) => [name, duration(document[`${name} Time`])]),
+    ...Object.entries(document["Region Waits"] ?? {}).filter(([, ms]) => ms > 0)
+      .map(([cause, ms]) => [`Region wait: ${cause.replaceAll("_", " ")}`, duration(ms)]),
     ...Object.entries(document["Statement DPU Estimate"] ?? {}).map(([name, dpus]) => [`${name} DPU`, number(dpus)]),
   ];
   return html`
