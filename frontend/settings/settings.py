@@ -502,7 +502,7 @@ EFFECTIVE: tuple[Definition, ...] = (
     Definition("DateStyle", "ISO, MDY", _date_style, "Text form and field order of dates.", True),
     Definition(
         "deadlock_timeout", "1s", _integer,
-        "Longer lock waits are logged if log_lock_waits is on. Deadlocks are detected immediately.", unit="ms",
+        "Longer lock waits are logged if log_lock_waits is on. Deadlock detection does not wait for it.", unit="ms",
         minimum=1,
     ),
     Definition(

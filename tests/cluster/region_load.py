@@ -152,7 +152,7 @@ def _measure(label: str, nodes: list[Server], used: list[Server], workload: str,
 
 
 def main() -> None:
-    """Print failures, latency and CPU time. The first node is the leader and, in one region, the lock manager."""
+    """Print failures, latency and CPU time. The first node is the leader."""
     if "--gateways" in sys.argv:
         with gateway_region(check_plans="false") as gateways:
             for workload in WORKLOADS:

@@ -165,7 +165,7 @@ class Stage:
             if must_end in busy or _has_cycle(blocked):
                 continue
             if all(blocked.get(actor.process) for actor in busy):
-                # Make each node apply all commits, and the lock manager handle all that the node has sent to it.
+                # Make each node apply all commits, and the other nodes handle all that it has sent to them.
                 for node in self._nodes:
                     node.execute("BEGIN; LOCK turns.unused IN ROW SHARE MODE; ROLLBACK")
                 if blocked == self._blocked():

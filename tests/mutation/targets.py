@@ -27,10 +27,14 @@ TARGETS = {
         storage/ranges/test_placement.py storage/ranges/test_range_map.py""",
     ),
     "frontend/transaction": Target(
-        "transaction.py write_buffer.py visibility.py read_set.py proposals.py locks.py",
-        """frontend/transaction frontend/services/test_lock_manager.py frontend/sql/test_write_only_buffer.py
+        "transaction.py write_buffer.py visibility.py read_set.py proposals.py",
+        """frontend/transaction frontend/sql/test_write_only_buffer.py
         compat/test_interleavings.py::test_fixed_interleaving_matches_postgresql """
         + _scripts("transactions transactional_ddl foreign_keys triggers"),
+    ),
+    "frontend/locks": Target(
+        "table.py",
+        "frontend/transaction compat/test_interleavings.py::test_fixed_interleaving_matches_postgresql",
     ),
     "frontend/access": Target(
         "acl.py memberships.py privileges.py",

@@ -1,7 +1,6 @@
 """A load of single-row INSERTs from one client: at a full node, and through each of two gateways.
 
-The first gateway is the region's lock manager. The rows have ascending keys, a foreign key, and a unique column whose
-values are in no order.
+The rows have ascending keys, a foreign key, and a unique column whose values are in no order.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ def run(rows: int) -> bool:
         cluster({name: {"roles": each} for name, each in roles.items()}) as separate,
     ):
         separate.add({"g2": {"roles": "frontend"}})
-        targets = {"full node": (alone, "n1"), "lock manager": (separate, "g1"), "other gateway": (separate, "g2")}
+        targets = {"full node": (alone, "n1"), "first gateway": (separate, "g1"), "other gateway": (separate, "g2")}
         print(f"{rows:,} rows; µs per row")
         for is_one_transaction in (False, True):
             first_seconds = 0.0

@@ -59,7 +59,7 @@ def test_separate_roles() -> None:
     result = passes(Plan(seed=7, seconds=240, gateways=2, storage_nodes=2))
     assert result.placement.splits_count
     assert result.placement.moves_count
-    assert result.shortcuts["granted a lock lease"]
+    assert result.shortcuts["asked for lock tokens"]
     assert result.shortcuts["relayed a barrier of a gateway"]
     assert any(gap.strike.is_during_build for gap in result.gaps)
 

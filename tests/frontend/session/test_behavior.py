@@ -755,3 +755,12 @@ def test_now_literal_is_the_time_of_its_own_message(node: Server) -> None:
                 written = read_time(connection, "timestamptz 'now'")
                 rounded = read_time(connection, "timestamptz(6) 'now'")
                 assert before < given <= prepared <= written <= rounded
+
+
+def test_the_removed_parameter_for_cross_region_locks_is_still_accepted(node: Server) -> None:
+    name = "boreal.cross_region_locks"
+    with node.connect(options=f"-c {name}=always") as connection:
+        connection.execute(f"SET {name} = auto; CREATE ROLE upgraded LOGIN; ALTER ROLE upgraded SET {name} = auto")
+        with node.connect(user="upgraded") as upgraded:
+            assert value(upgraded, f"SHOW {name}") == "auto"
+        connection.execute("DROP ROLE upgraded")
