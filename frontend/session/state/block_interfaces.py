@@ -9,6 +9,7 @@ from frontend.evaluation.context import Context
 from frontend.session.state.block_state import Event, State
 from frontend.sql.ddl.draft import CatalogDraft, DraftMark
 from frontend.transaction.guarded_store import GuardedStore
+from frontend.transaction.meter import Meter
 from frontend.transaction.temporary import TemporaryObjects
 from frontend.transaction.transaction import Transaction
 from journal.event import Provenance, Verdict
@@ -60,6 +61,7 @@ class Block(Protocol):
     newest: CurrentCatalog
     is_used: bool
     guard: GuardedStore | None
+    meter: Meter
 
     @property
     def savepoints(self) -> Sized: ...
