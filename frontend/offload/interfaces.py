@@ -24,6 +24,9 @@ class WorkerLink(Protocol):
     def ask(self, verb: str, *arguments: Any) -> Any:
         """Send a request for this session to the node, and return its result or raise its error."""
 
+    def region_waits(self) -> list[float]:
+        """Make the node confirm the statement's locks, and return its waits for other regions."""
+
     def end_retries(self, lock_count: int) -> None:
         """Make the node confirm the locks after the first `lock_count`. After a conflict, it kills the worker."""
 

@@ -223,6 +223,14 @@ class WorkerSide:
             self._send_locks()
         self.ask("end_retries", lock_count)
 
+    def region_waits(self) -> list[float]:
+        """Make the node confirm the statement's locks, and return the seconds that it has waited there, by cause."""
+        transaction = self._session.block.transaction
+        if transaction is not None and transaction.takes_locks:
+            self._send_locks()
+        seconds: list[float] = self.ask("region_waits")
+        return seconds
+
     def _more_ids(self) -> range:
         count = self._ids_count
         self._ids_count = min(2 * count, IDS_MAX)

@@ -44,6 +44,7 @@ from frontend.offload.interruptible import Offloaded, is_building_shared_cache, 
 from frontend.offload.state_transfer import ForkBaseline
 from frontend.offload.tasks import TICK, WRITABLE, Signal, TaskRunner, client_error, schedule_slice
 from frontend.offload.worker import USED, WorkerSide
+from frontend.transaction.lock_requests import confirm_locks
 from frontend.transaction.read_set import ALL_TABLES
 from journal import system
 from journal.errors import BorealError
@@ -417,7 +418,7 @@ class Worker:
                 transaction = session.block.transaction
                 if kind == ipc.REQUEST:
                     role, is_restricted, verb, arguments = value
-                    if busy is not None and verb == "end_retries":
+                    if busy is not None and verb in ("end_retries", "region_waits"):
                         raise busy
                     steps = self._answer(verb, arguments)
                     yield from steps_as(session.context, role, steps, restricted=is_restricted) if role else steps
@@ -537,6 +538,13 @@ class Worker:
         assert transaction is not None
         self._session.block.confirm_new_locks(lock_count)
         transaction.results_sent = True
+
+    def _do_region_waits(self) -> list[float]:
+        transaction, waits = self._session.block.transaction, self.tasks.meter.region_waits
+        assert transaction is not None
+        assert waits is not None
+        confirm_locks(transaction)
+        return waits.current
 
     def _do_damage(self, message: str) -> NoReturn:
         """Stop the node because the worker found corruption in the storage files, which both processes share."""

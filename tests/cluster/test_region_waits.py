@@ -22,7 +22,14 @@ ROUND_TRIP_MS_MIN = 1
 MOVES = "SELECT coalesce(jsonb_object_agg(table_name, moves), '{}') FROM sys.lock_moves"
 
 
-@pytest.fixture(scope="module", params=["members", pytest.param("gateways", marks=pytest.mark.release)])
+@pytest.fixture(
+    scope="module",
+    params=[
+        "members",
+        pytest.param("gateways", marks=pytest.mark.release),
+        pytest.param("workers", marks=pytest.mark.release),
+    ],
+)
 def cluster(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
     with running(tmp_path_factory.mktemp("regions"), **LAYOUTS[request.param]) as made:
         yield made
@@ -92,6 +99,14 @@ def test_a_table_that_moves_is_shown_in_the_whole_region_to_its_readers(sessions
     sessions.near.execute("CREATE DATABASE other")
     with psycopg.connect(sessions.nodes[1].dsn, dbname="other") as other:
         assert value(other, MOVES) == {}
+
+
+def test_explain_reports_the_wait_for_a_holder_and_runs_once(sessions: Sessions) -> None:
+    sessions.near.execute(f"BEGIN; {ADD}")
+    waiting = sessions.blocked(sessions.far, f"EXPLAIN (ANALYZE, FORMAT JSON) {ADD}")
+    sessions.near.execute("COMMIT")
+    assert waiting.result().fetchone()[0][0]["Region Waits"]["lock"] > ROUND_TRIP_MS_MIN
+    assert value(sessions.far, "SELECT v FROM t WHERE id = 1") == 2
 
 
 def test_the_commit_that_takes_over_an_advisory_lock_is_a_lock_wait(cluster: LocalCluster, sessions: Sessions) -> None:

@@ -147,8 +147,9 @@ def _remote_waits(client: Client, round_trips_count: int) -> dict[str, Any]:
         entries["Storage Round Trips"] = round_trips_count
     if client.meter.region_waits is not None and not client.services.options.profile.is_strict:
         confirm_locks(client.block.current())  # Otherwise this wait would come after the report.
-        seconds = zip(CAUSES, client.meter.region_waits.current, strict=True)
-        entries["Region Waits"] = {cause: round(each * 1000, 3) for cause, each in seconds}
+        worker_side = client.replies.worker_side
+        seconds = client.meter.region_waits.current if worker_side is None else worker_side.region_waits()
+        entries["Region Waits"] = {cause: round(each * 1000, 3) for cause, each in zip(CAUSES, seconds, strict=True)}
     return entries
 
 

@@ -1,4 +1,4 @@
-// The Activity page: the sessions, lock waits, statements and conflicts of this node, lock moves, and the database's jobs.
+// The Activity page: the sessions, lock waits, statements, conflicts and jobs, and the tables whose locks move.
 
 import { Badge, Card, Code, Dialog, Empty, Failure, Loaded, Notice, Page, Table } from "../components.js";
 import { bytes, count, duration, number, time } from "../format.js";
