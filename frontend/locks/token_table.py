@@ -450,7 +450,7 @@ class TokenTable(LockTable):
                 each.link.send(ANSWER, Answer(0, snapshot, ranges))
 
             # The receiver has as many ranges. If it reacted to them, the two could pass tokens to and fro for ever.
-            if len(each.tokens) > RANGES_MAX:
+            if is_searchable and len(each.tokens) > RANGES_MAX:
                 self._give_back(each, *each.tokens.crowded_span())
         if not peer.is_distant and any(each.is_distant for each in peers):
             for key, request in given:

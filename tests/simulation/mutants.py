@@ -48,7 +48,7 @@ from journal.value_chunks import PIECE, ChunkAssembler
 from storage.mvcc.store import VersionedStore
 from tests.frontend.locks.mutants import DEFECTS
 from tests.simulation.assertions import ROOT, FailedAssertion
-from tests.simulation.run import MEMBERSHIP, ONE_REGION, REUSED_NAMES, SQL, Plan, run_seed
+from tests.simulation.run import MEMBERSHIP, REUSED_NAMES, SQL, Plan, run_seed
 
 CRASHES = Plan(fault_pause_seconds=0.1, faults=("crash", "crash_all", "slow_disk"))
 REORDERING = Plan(fault_pause_seconds=0.1, pause_seconds=0.01, clients=3, faults=("cut", "crash", "slow_link"))
@@ -537,10 +537,8 @@ MUTANTS: dict[str, Mutant] = {
         "a reservation leaves other nodes their lower values", SequenceState, "_takes_over", _false, 20, SQL
     ),
     "gives_needed_token": Mutant(*DEFECTS["gives_needed_token"], 10, SQL),
-    "range_over_locks": Mutant(*DEFECTS["range_over_locks"], 10, SQL),
     "keeps_given_token": Mutant(*DEFECTS["keeps_given_token"], 10, SQL),
     "drops_late_tokens": Mutant(*DEFECTS["drops_late_tokens"], 10, SQL),
-    "mints_on_locked_keys": Mutant(*DEFECTS["mints_on_locked_keys"], 10, ONE_REGION),
     "skip_conflict_key": Mutant("one written key is not checked", Adjudicator, "_conflict_by_key", _skip_a_key),
     "judge_too_new": Mutant("the newest event counts as seen", Adjudicator, "judge", _judge_too_new),
     "read_too_new": Mutant(

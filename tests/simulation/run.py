@@ -72,7 +72,7 @@ class Plan:
         sql: Whether clients send SQL to the members instead of proposing directly.
         draw_count_max: Maximum number of sequence values that one nextval() query fetches.
         value_bytes: The size of one value in each large transaction, or 0 to size it like the other values.
-        region: The region of all nodes, which then share their row locks. If empty, each node keeps its own.
+        region: The region of all nodes. If empty, the seed decides whether the nodes have regions, and so share locks.
         has_regions: Whether the members are in three regions with every seed.
         varies_limits: Whether the seed picks how much of a backlog is sent at a time, when logs are compacted, and how
             soon a rejected node tries again.

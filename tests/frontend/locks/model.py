@@ -285,6 +285,9 @@ class Session:
         granted = waiting.Pending()
         waiter = self._table.wait(conflict, self.owner, partial(self.node.later, 0, granted.finish))
         self.queued = Step(conflict.key, conflict.strength), self._model.now()
+        if self._model.shape.has_faults and self._table.has(conflict.key, self.owner):
+            # On a new link, a retry asks for a lock again, out of order. The model has no `DeadlockDetector`.
+            self.node.later(1.0, self._time_out, self.statement)
         try:
             if not waiter.is_granted:
                 waiting.wait(granted)

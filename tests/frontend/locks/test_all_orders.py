@@ -117,6 +117,11 @@ def explore(regions: str, scripts: tuple[Script, ...]) -> tuple[int, list[str]]:
         while ends := [end for end in world.ends if end.on_the_way]:
             ends[0].deliver()
             await settle()
+
+        # Three nodes have too many states unless their first statements begin together.
+        for transaction in world.transactions if len(scripts) > 2 else ():
+            transaction.resume()
+        await settle()
         for choice in path:
             world.choices()[choice]()
             await settle()
