@@ -5,7 +5,7 @@
                              all are free: take them in order, and go on
                              one is locked: raise LockConflict, so that the statement is undone, waits and is retried
 
-A statement thus takes its locks in the same order as on a single node, but asks for all missing tokens at once. NOWAIT
+A statement thus takes its locks in the same order as on a single node, but asks for all missing tokens together. NOWAIT
 and SKIP LOCKED ask immediately, because the answer decides what the statement does next. A statement that runs in a
 message handler cannot wait, and is retried in a task if it lacks a token.
 

@@ -22,7 +22,7 @@ class Ask(msgspec.Struct, array_like=True):
     """A request for tokens.
 
     Attributes:
-        number: Identifies the request in its answer. 0 if nobody waits for it.
+        number: Identifies the request in its answer. 0 if no session waits for it.
         stamp: Orders the requests of all nodes, together with the sender's name. It is at least the time in
             microseconds since the Unix epoch, and greater than all stamps that the sender has seen.
         first: The lock that the session needs next. None if the receiver is asked only for `others`.

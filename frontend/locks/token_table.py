@@ -6,7 +6,7 @@ takes no lock, and the tokens are sent instead. Every queue is in the order of t
 request waits for no later one, at any node (Ricart and Agrawala, 1981; Carvalho and Roucairol, 1983).
 
 A node never gives away a token that one of its locks needs. With the tokens for a key go those for the range around
-it, up to the nearest keys that are locked here or were lately, like GPFS's byte-range tokens (Schmuck and Haskin,
+it, up to the nearest keys that are locked here or were recently, like GPFS's byte-range tokens (Schmuck and Haskin,
 2002). `frontend.locks.cluster_table` adds the requests of running statements.
 """
 
@@ -91,7 +91,7 @@ class RemoteOwner:
         return wake
 
 
-NOBODY = RemoteOwner(0)
+NO_OWNER = RemoteOwner(0)
 
 
 class OrderedWaiter(Waiter):
@@ -362,7 +362,7 @@ class TokenTable(LockTable):
         target, strength = lock_key(key), request & STRENGTH_MASK
 
         # The clients of these transactions may have been told that they have ended, so they must not conflict.
-        for ended in self.ended.intersection(self.blockers(target, NOBODY, strength)) if self.ended else ():
+        for ended in self.ended.intersection(self.blockers(target, NO_OWNER, strength)) if self.ended else ():
             self.release(ended)
 
         if request & QUEUES:
@@ -374,7 +374,7 @@ class TokenTable(LockTable):
             self._advance(target)
             return
 
-        holders = self.blockers(target, NOBODY, strength)
+        holders = self.blockers(target, NO_OWNER, strength)
         if request & PROBE:  # It needs only the answer, so it gets no tokens that others want.
             is_refused = any(not request & WRITTEN or key in holder.writes for holder in holders)
             is_given = self._is_unused(key, request)
@@ -390,7 +390,7 @@ class TokenTable(LockTable):
     def _is_unused(self, key: bytes, request: int) -> bool:
         """Check whether the tokens for a request can go without affecting any session of this node."""
         target = lock_key(key)
-        if target in self.queues or self.blockers(target, NOBODY, request & STRENGTH_MASK):
+        if target in self.queues or self.blockers(target, NO_OWNER, request & STRENGTH_MASK):
             return False
         return not any(ask.key == key for ask in self._asks.values())
 
@@ -433,7 +433,7 @@ class TokenTable(LockTable):
             table = key[:RELATION_BYTES], successor(key[:RELATION_BYTES])
             busy = sorted(self._busy_keys(*table))
             spans += [(*span, mode_of(key, request)) for span in spans_between(*table, busy)]
-            locked = [each for each in busy if self.blockers(each, NOBODY, request & STRENGTH_MASK)]
+            locked = [each for each in busy if self.blockers(each, NO_OWNER, request & STRENGTH_MASK)]
 
         # The nodes of a region serve the same clients. One that asks speaks for all of them, and its work counts as
         # work in that region.

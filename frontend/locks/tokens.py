@@ -63,6 +63,12 @@ _ROW_CONFLICTS = {
 _RELATION_CONFLICTS = {mode: others for mode, others in CONFLICTS.items() if mode != LOOK}
 
 
+def _number_pairs(modes: list[int], conflicts: Mapping[int, Set[int]], *, is_first: bool) -> dict[tuple[int, ...], int]:
+    """Return the bit of each pair of conflicting modes, by (this node's mode, the other node's mode)."""
+    pairs = [(first, second) for first in modes for second in modes if second in conflicts[first]]
+    return {pair if is_first else pair[::-1]: 1 << number for number, pair in enumerate(pairs)}
+
+
 class TokenBits:
     """The tokens for one kind of key, as one of the two nodes sees them. Both number them alike.
 
@@ -78,8 +84,7 @@ class TokenBits:
 
     def __init__(self, conflicts: Mapping[int, Set[int]], *, is_first: bool) -> None:
         modes = sorted(conflicts, key=lambda mode: (len(conflicts[mode]), mode))
-        pairs = [(first, second) for first in modes for second in modes if second in conflicts[first]]
-        bits = {pair if is_first else pair[::-1]: 1 << number for number, pair in enumerate(pairs)}
+        bits = _number_pairs(modes, conflicts, is_first=is_first)
 
         self.needed = {mode: sum(bit for (own, _), bit in bits.items() if own == mode) for mode in modes}
         self.given = {
@@ -193,7 +198,7 @@ class TokenMap:
 
 
 class RecentKeys:
-    """The keys that have been locked here lately. They decide how wide a range another node gets, and nothing else."""
+    """The keys that have been locked here recently. They decide only how wide a range another node gets."""
 
     __slots__ = ("_count", "_old", "_young")
 

@@ -213,7 +213,7 @@ class Transaction(Reader):
         """Return the visible value of `key`, or None, for a uniqueness check before writing the same key.
 
         Args:
-            is_guarded: The write must wait for another region's insert of the key, as those of ON CONFLICT and UPDATE do.
+            is_guarded: The write waits for another region's insert of the key, as those of ON CONFLICT and UPDATE do.
 
         Raises:
             LockConflict: Another open transaction has written the key, or the row that the index entry points to.

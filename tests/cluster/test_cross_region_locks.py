@@ -301,7 +301,7 @@ def test_a_deadlock_aborts_the_later_waiter(sessions: Sessions, other: str) -> N
     assert [type(each.exception()) for each in both] == [type(None), errors.DeadlockDetected]
 
 
-def test_a_deadlock_that_another_order_of_a_queue_ends_aborts_nobody(sessions: Sessions) -> None:
+def test_a_deadlock_that_another_order_of_a_queue_ends_aborts_no_session(sessions: Sessions) -> None:
     sessions.far.execute("BEGIN; LOCK t IN ACCESS SHARE MODE")
     sessions.near.execute("BEGIN; LOCK u")
     ddl = sessions.blocked(sessions.also_far, "BEGIN; LOCK t; COMMIT")
