@@ -228,7 +228,7 @@ def _workload(name: str, measurements: list[Measurement], results: Results) -> I
         is_old = results.separate.get(name, results.environment).date < _FIRST_RUN_ON_A_FLEET
         yield _paragraph(_WITHOUT_A_FLEET if is_old else _ON_A_FLEET)
     if has_galera := all(each.galera for each in measurements):
-        yield _paragraph(_GALERA.format(results.separate[name].mariadb_version))
+        yield _paragraph(_GALERA.format(results.separate.get(name, results.environment).mariadb_version))
     yield from _origin(name, results)
     yield f"![{section.title}: bar chart of the ratios in the table below](benchmarks/{name}.svg)"
 
