@@ -431,10 +431,10 @@ class _Run:
 
     async def _check_locks(self) -> None:
         """Check the lock tables after the clients have stopped. Background jobs may still lock a row now and then."""
-        deadline = self._loop.time() + REPAIR_SECONDS
-        await asyncio.sleep(1.0)  # the last tokens are still on their way
-        while self.lock_checks.leftovers() and self._loop.time() < deadline:
-            await asyncio.sleep(1.0)
+        for _ in range(int(REPAIR_SECONDS)):
+            await asyncio.sleep(1.0)  # The last tokens may be on their way.
+            if not self.lock_checks.leftovers():
+                break
         self.lock_checks.check_end()
 
     def _agree(self) -> bool:

@@ -306,11 +306,11 @@ class Session:
             return
         model.check_order(self, step, began)
 
-        # A KEY SHARE lock does not conflict with the commit of an update, and no commit of a relation's holder is noted.
+        # A KEY SHARE lock does not conflict with the commit of an update.
         for commit in model.commits.get(key, ()) if strength != KEY_SHARE else ():
             own = self._table.peers.by_name.get(commit.node.name)
             theirs = next((each for each in commit.peers if each.name == self.node.name), None)
-            is_linked = own in self._peers and own.link and theirs and theirs.link and are_ends(own.link, theirs.link)  # type: ignore[arg-type,union-attr]
+            is_linked = own in self._peers and own.link and theirs and theirs.link and are_ends(own.link, theirs.link)
             if is_linked and self.node.view.snapshot < commit.timestamp:
                 raise Violation(f"{self.node.name} has locked {key!r} without the commit of {commit.node.name}")
 
@@ -320,9 +320,9 @@ class Session:
         self.node.frontier.when_applied(timestamp, applied.finish)
         waiting.wait(applied)
         for key in [step.key for step in self.wanted if step.key not in owner.writes]:
-            if self._table.held.get(key) is owner or modes.EXCLUSIVE in self._table.modes_of(key, owner):
-                if key not in RELATIONS:
-                    model.commits[key] = [*model.commits.get(key, [])[-3:], Commit(self.node, self._peers, timestamp)]
+            is_advisory = key in ADVISORY and modes.EXCLUSIVE in self._table.modes_of(key, owner)
+            if is_advisory or (key in ROWS and self._table.held.get(key) is owner):
+                model.commits[key] = [*model.commits.get(key, [])[-3:], Commit(self.node, self._peers, timestamp)]
 
 
 class Model:
@@ -499,9 +499,8 @@ class Model:
         """Check that no statement has waited for long while no other session held any of its keys."""
         for session in self._sessions:
             for key in [step.key for step in session.wanted if session.node.table.has(step.key, session.owner)]:
-                if session.asking_since is None or all(step.key != key for step in session.statement):
-                    self.held_at[key] = self.now()
-                elif session.queued is not None and session.queued[0].key != key:
+                is_requested = session.asking_since is not None and any(step.key == key for step in session.statement)
+                if not is_requested or (session.queued is not None and session.queued[0].key != key):
                     self.held_at[key] = self.now()
 
         for session in self._sessions:

@@ -57,7 +57,9 @@ class Transaction:
                 table.require(ROW, owner, strength)
                 yield from table.confirming(owner, self.resume)
             except LockConflict as conflict:
-                if not table.wait(conflict, owner, lambda: asyncio.get_running_loop().call_soon(self.resume)).is_granted:
+                if not table.wait(
+                    conflict, owner, lambda: asyncio.get_running_loop().call_soon(self.resume)
+                ).is_granted:
                     yield
             owner.locks[ROW] = LOCK_OF_STRENGTH[strength]
             table.grant_after_downgrade(owner)
@@ -90,7 +92,12 @@ class World:
             table = node.table
             queue = cast("list[OrderedWaiter]", table.queues.get(ROW, ()))
             found += [
-                (transaction.is_ready, transaction.is_done, transaction.owner.locks, len(transaction.owner.locked_keys)),
+                (
+                    transaction.is_ready,
+                    transaction.is_done,
+                    transaction.owner.locks,
+                    len(transaction.owner.locked_keys),
+                ),
                 (table._stamp, table._numbers, [peer.tokens.at(ROW) for peer in table.peers.by_name.values()]),
                 [(each.order, each.request, each.is_upgrade, list(each.asked.values())) for each in queue],
                 [(number, ask.order, [peer.name for peer in ask.awaited]) for number, ask in table._asks.items()],
@@ -102,7 +109,7 @@ class World:
 async def settle() -> None:
     """Let the callbacks that a step has scheduled run, and theirs."""
     loop = cast("SimulatedLoop", asyncio.get_running_loop())
-    while loop._ready:
+    while loop._ready:  # noqa: ASYNC110 - nothing signals that the loop is idle
         await asyncio.sleep(0)
 
 
