@@ -58,7 +58,7 @@ class Takeovers:
         on_takeover: Called when another node has taken over any lock.
 
     Attributes:
-        is_needed: Whether a node that may be running has no link to this one.
+        is_needed: Checks whether a node that may be running has no link to this one.
     """
 
     def __init__(
@@ -69,7 +69,7 @@ class Takeovers:
         monotonic: Callable[[], float],
         on_takeover: Callable[[], object],
     ) -> None:
-        self.is_needed = False
+        self.is_needed: Callable[[], bool] = lambda: False
         self._view = view
         self._propose = propose
         self._next_txid = next_txid

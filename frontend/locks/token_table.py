@@ -161,7 +161,6 @@ class TokenTable(LockTable):
     Attributes:
         process_id_of: Returns the process ID of a lock owner's session, or 0 if it has none.
         on_wait: Called when a wait begins that may close a cycle through other nodes.
-        on_peer_change: Called first when a peer is new, has lost its link, or is forgotten.
     """
 
     def __init__(
@@ -176,7 +175,6 @@ class TokenTable(LockTable):
         self.peers = Peers(name, region, self, frontier, monotonic)
         self.process_id_of: Callable[[LockOwner], int] = lambda owner: 0
         self.on_wait: Callable[[], None] = lambda: None
-        self.on_peer_change: Callable[[], None] = lambda: None
         self._monotonic = monotonic
         self._wall_us = wall_us
         self._stamp = 0
@@ -273,7 +271,6 @@ class TokenTable(LockTable):
     def peer_changed(self, peer: Peer) -> None:
         """Drop all requests between the two nodes. Those of this node are made again if that is still necessary."""
         self.is_partial = bool(self.peers.by_name)
-        self.on_peer_change()
         for entry in [each for each in self._remote_waiters if each[0] is peer]:
             if (waiter := self._remote_waiters.pop(entry, None)) is not None:
                 self.cancel_wait(waiter)

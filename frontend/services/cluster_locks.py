@@ -22,21 +22,17 @@ class ClusterLocks:
         self._backend = backend
         self._frontier = ViewFrontier(backend.view, monotonic, backend.hurry)
         self.table = ClusterLockTable(region.name, region.label, self._frontier, monotonic, region.wall_us)
-        self.takeovers = Takeovers(
-            backend.view, backend.journal.propose, backend.next_transaction_id, monotonic, self._on_takeover
-        )
-        self._known_names: set[str] = set()
+        propose, next_txid = backend.journal.propose, backend.next_transaction_id
+        self.takeovers = Takeovers(backend.view, propose, next_txid, monotonic, self._on_takeover)
+        self.takeovers.is_needed = self._is_node_missing
         self.table.peers.serve(region.serve)
         self.table.peers.catch_up = self._catch_up
-        self.table.on_peer_change = self._check_missing_nodes
         region.on_change = self._follow_links
 
     def maintain(self, *, has_quorum: bool) -> None:
         """End the waits and the leases that have timed out."""
         region = self._backend.region
         self._frontier.check()
-        self._known_names = region.known_names()
-        self._check_missing_nodes()
         self.table.peers.probes = not region.fixed_coordinator
         self.table.peers.forget_ended(region.expected_names())
 
@@ -45,16 +41,17 @@ class ClusterLocks:
 
     def _follow_links(self) -> None:
         region = self._backend.region
-        self._known_names |= {*region.links, *region.distant_links, *region.sought}
         self.table.peers.update(region.lock_links(), region.sought)
-        self._check_missing_nodes()
 
-    def _check_missing_nodes(self) -> None:
-        """Decide whether advisory locks need takeovers. A node of version 0.2.0 ignores those, so it does not count."""
+    def _is_node_missing(self) -> bool:
+        """Check whether a node that may be running has no link. Version 0.2.0 ignores takeovers, and is left out.
+
+        The rosters are read each time, because they fill without notice while this node starts.
+        """
         region = self._backend.region
         linked = {name for name, peer in self.table.peers.by_name.items() if peer.link is not None}
         older = {*region.links, *region.distant_links} - region.lock_links().keys()
-        self.takeovers.is_needed = not self._known_names <= linked | older
+        return not region.known_names() | region.sought <= linked | older
 
     def _catch_up(self, callback: Callable[[], None]) -> None:
         reads = self._backend.reads

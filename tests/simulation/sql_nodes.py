@@ -147,6 +147,7 @@ class SqlNodes:
         deadlocks = DeadlockDetector(services)
 
         async def listen() -> None:
+            region.maintain(has_quorum=replica.leader_name is not None)
             await serve_sql(node, services, CancelRegistry(node.number))
             while True:
                 await asyncio.sleep(0.3 + self._chance.random())

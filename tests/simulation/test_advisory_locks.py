@@ -64,7 +64,7 @@ def calls(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
 
 @pytest.mark.long
 @pytest.mark.fuzz(5)
-@pytest.mark.parametrize("seed", seeds([1]))
+@pytest.mark.parametrize("seed", seeds([13]))
 def test_two_holders_never_both_commit(calls: Counter[str], seed: int) -> None:
     assert run_seed(seed, PLAN).problems == []
     assert FUZZ or (calls["take_over"] and calls["_lose"]), calls

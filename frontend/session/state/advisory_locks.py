@@ -135,7 +135,7 @@ class SessionLocks:
                 yield from self._wait(held)
             if self._takeovers is not None:
                 held.holding = self._takeovers.add(held.key, held.mode, self._schedule_termination)
-                if self._takeovers.is_needed:
+                if self._takeovers.is_needed():
                     take_over = partial(self._take_over, self._takeovers, held)
                     yield from self._session.wait_for_verdict(take_over, cause=LOCK)
         except BaseException:
