@@ -433,7 +433,8 @@ class TokenTable(LockTable):
             locked = [each for each in busy if self.blockers(each, NOBODY, request & STRENGTH_MASK)]
 
         # The nodes of a region serve the same clients. One that asks speaks for all of them, and its work counts as
-        # work in that region.
+        # work in that region. The others must not pass this node's waiters, though.
+        is_shared = peer.is_distant and not (ask.first is not None and self.queues.get(lock_key(ask.first[0])))
         snapshot, peers = self.peers.frontier.snapshot, self.peers.by_name.values()
         if peer.link is None:
             return
@@ -443,7 +444,7 @@ class TokenTable(LockTable):
                 ranges = _remove_tokens(peer, spans)
                 if ranges or ask.number:
                     each.link.send(ANSWER, Answer(ask.number, snapshot, ranges, is_refused, locked))
-            elif peer.is_distant and (ranges := _remove_tokens(each, spans)):
+            elif is_shared and (ranges := _remove_tokens(each, spans)):
                 each.link.send(ANSWER, Answer(0, snapshot, ranges))
 
             # The receiver has as many ranges. If it reacted to them, the two could pass tokens to and fro for ever.
