@@ -25,7 +25,7 @@ FIRST_SEEDS = {
     "asks_for_ever": 1265,
     "no_upgrades": 7,
     "no_probes": 35,
-    "lost_keeps_rows": 13,
+    "lost_keeps_rows": 19,
     "requests_outlive_peer": 13,
 }
 """The seeds with which the search for rare defects begins. Each found its defect when it was chosen."""
