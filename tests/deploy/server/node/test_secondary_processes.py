@@ -157,7 +157,7 @@ def test_a_trusted_login_at_a_worker_that_is_behind(node: Server, each: list[Con
         clients = [stack.enter_context(socket.create_connection(("127.0.0.1", node.port))) for _ in range(2 * COUNT)]
         for one in each:
             one.execute("SELECT 1")
-        each[0].execute("ALTER ROLE leaver LOGIN; NOTIFY none")  # A stopped worker cannot give up its lock tokens.
+        each[0].execute("ALTER ROLE leaver CONNECTION LIMIT 99")  # A stopped worker cannot give up its lock tokens.
         with ExitStack() as paused:
             for worker in workers:
                 worker.suspend()
