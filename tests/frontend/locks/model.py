@@ -57,7 +57,8 @@ FREE_SECONDS_MAX = 6 * EXCHANGE_SECONDS
 NOTICE_SECONDS = PROBE_SECONDS * (PROBES_MAX + 2) + JOIN_SECONDS_MAX
 """How much longer it may wait after a fault. An advisory lock adds `LOST_SECONDS`."""
 
-RUN_SECONDS_MAX = 600.0
+RUN_SECONDS_MAX = {False: 100.0, True: 600.0}
+"""Without faults, and with them."""
 
 ROWS = [(1000).to_bytes(4) + index + bytes([number]) for index in (b"\0\0", b"\0\1") for number in range(4)]
 RELATIONS = [20_000, 20_001]
@@ -358,7 +359,7 @@ class Model:
             if not self._sessions:
                 self._start_sessions(*self._nodes.values())
             while not has_failed() and not all(session.is_done for session in self._sessions):
-                if self.now() > RUN_SECONDS_MAX:
+                if self.now() > RUN_SECONDS_MAX[self.shape.has_faults]:
                     raise Violation("the sessions do not finish")
                 await self._pass_second()
             self._heal()
@@ -489,7 +490,8 @@ class Model:
                 continue
             (key, strength, _), since = other.queued
             if isinstance(key, int):
-                must_wait = step.strength in modes.CONFLICTS[strength]
+                # A shared lock can join an earlier waiter's whose tokens have just come, before they are asked back.
+                must_wait = step.strength in modes.CONFLICTS[strength] & modes.CONFLICTS[step.strength]
             else:
                 must_wait = NO_KEY_UPDATE <= strength <= step.strength
             if key == step.key and must_wait and since < began - 2 * EXCHANGE_SECONDS:
