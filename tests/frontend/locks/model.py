@@ -53,7 +53,7 @@ EXCHANGE_SECONDS = 2 * FAR_SECONDS + LAG_SECONDS_MAX
 """The longest time from a request to the use of its answer."""
 
 FREE_SECONDS_MAX = 6 * EXCHANGE_SECONDS
-"""How long a session may wait for a lock that nobody holds, while all links work."""
+"""How long a session may wait for a lock that no session holds, while all links work."""
 NOTICE_SECONDS = PROBE_SECONDS * (PROBES_MAX + 2) + JOIN_SECONDS_MAX
 """How much longer it may wait after a fault. An advisory lock adds `LOST_SECONDS`."""
 
@@ -472,11 +472,11 @@ class Model:
     # ── checks ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def check_refusal(self, session: Session, key: LockKey, began: float) -> None:
-        """Check that another session has had to do with a key that a statement did not get at once."""
+        """Check that another session has had to do with a key that a statement did not get immediately."""
         self.counts["refusals"] += 1
         is_wanted = any(step.key == key for each in self._sessions if each is not session for step in each.wanted)
         if not (is_wanted or self.shape.has_faults or self.wanted_at.get(key, 0) > began - 2 * EXCHANGE_SECONDS):
-            raise Violation(f"{session.node.name} refuses {key!r}, which nobody wants")
+            raise Violation(f"{session.node.name} refuses {key!r}, which no session wants")
 
     def check_order(self, session: Session, step: Step, began: float) -> None:
         """Check that a lock was not granted ahead of a much older request. A weaker row lock may be, as on one node."""
@@ -486,7 +486,7 @@ class Model:
         if isinstance(step.key, bytes) and any(each.strength > step.strength for each in queued):
             return  # The others may be behind a waiter that this lock passes.
         for other in self._sessions:
-            if other.queued is None or other.owner.waiter is None:
+            if other.queued is None or other.queued[0].key != step.key or other.owner.waiter is None:
                 continue
             (key, strength, _), since = other.queued
             if isinstance(key, int):
@@ -494,7 +494,7 @@ class Model:
                 must_wait = step.strength in modes.CONFLICTS[strength] & modes.CONFLICTS[step.strength]
             else:
                 must_wait = NO_KEY_UPDATE <= strength <= step.strength
-            if key == step.key and must_wait and since < began - 2 * EXCHANGE_SECONDS:
+            if must_wait and since < began - 2 * EXCHANGE_SECONDS:
                 raise Violation(f"{session.node.name} has passed a waiter for {key!r} at {other.node.name}")
 
     def _check_waits(self) -> None:
