@@ -101,10 +101,12 @@ class StatusJudge:
         if not self._has_majority:
             return _excuse(hosts), self.problems()
 
-        # However healthy its host is, a node is not ready without a quorum, its storage nodes, or good links to them.
-        unready = [each for each in hosts if each.state == "behind"]
-        if is_system_down or len(unready) > 1 or self._has_cause_elsewhere(hosts):
-            problems += [NOT_READY] * bool(unready)
+        # However healthy its host is, a node is not ready without a quorum, its storage nodes, or good links to them,
+        # nor while it or its peers start or stop. So a host is blamed only in comparison with another.
+        unready = [each.host.name for each in hosts if each.state == "behind"]
+        has_evidence = len(unready) == 1 and self._lags_behind_peers(unready[0])
+        if unready and (not has_evidence or is_system_down or self._has_cause_elsewhere(hosts)):
+            problems.append(NOT_READY)
             hosts = _excuse(hosts)
 
         heard = {each.host.region for each in hosts if each.state not in ("silent", "lost")}
@@ -115,6 +117,15 @@ class StatusJudge:
 
     def _hear_the_same(self) -> bool:
         return len({each.hears for each in self._links.present.values() if each.hears}) <= 1
+
+    def _lags_behind_peers(self, name: str) -> bool:
+        """Check whether a process on a host has not been ready for an election's time, while a peer of it has been."""
+        for placement in self._judged_placements():
+            for node in [each for each in placement.all_nodes if (each.host, each.state) == (name, "member")]:
+                peers = [each for each in placement.all_nodes if each.slot.role == node.slot.role]
+                if self._loads.is_behind(node, peers, ELECTION_SECONDS):
+                    return True
+        return False
 
     def _has_cause_elsewhere(self, hosts: Sequence[HostStatus]) -> bool:
         """Check whether something is known that can keep the nodes on a healthy host from being ready."""
@@ -254,11 +265,14 @@ class StatusJudge:
             far = [it for it in known if it.region != host.region] or [it for it in known if it != host]
             return len(far) > 1 and all(frozenset((host.name, each.name)) in poor for each in far)
 
-        # If that holds for most hosts, no majority is left that could say whose fault it is. A member has already been
-        # compared with its cluster's majority.
+        # A member has already been compared with its cluster's majority. The founder of a clone is such a majority on
+        # its own, and would pass the blame for its links to the members that join it.
+        def reports_itself(load: NodeLoad) -> bool:
+            return load.has_slow_network and load.has_been_slow and len(load.voters) >= MEMBERS
+
+        # If the pings of most hosts are slow, no majority is left that could say whose fault it is.
         slow = {host.name for host in known if is_slow(host)}
-        reported = self._hosts_where(lambda load: load.has_slow_network and load.has_been_slow)
-        return reported | (slow if 2 * len(slow) < len(known) else set())
+        return self._hosts_where(reports_itself) | (slow if 2 * len(slow) < len(known) else set())
 
     def _network_problems(self) -> list[str]:
         hosts, present, slow = self._state.hosts, self._links.present, self._slow_hosts()

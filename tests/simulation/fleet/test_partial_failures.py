@@ -16,6 +16,8 @@ from unittest.mock import patch
 import psycopg
 import pytest
 
+from deploy.control.fleet.comparison import Comparison
+from deploy.control.fleet.host import WAKING_SECONDS
 from deploy.control.fleet.status import CUT_OFF
 from deploy.control.service.moved_sessions import MovedSessions
 from deploy.server.node.member import Member
@@ -232,6 +234,46 @@ def test_the_slow_stop_of_a_deleted_cluster_makes_no_host_unready() -> None:
         while fleet.running_nodes():
             assert {each.state for each in fleet.any_host().status().hosts} == {"up"}
             time.sleep(0.5)
+
+
+@pytest.mark.slow
+@simulated
+def test_a_host_is_behind_only_in_comparison_with_its_peers() -> None:
+    def states() -> dict[str, str]:
+        return {each.host.name: each.state for each in fleet.any_host().status().hosts if each.state != "up"}
+
+    async def is_current(_: Comparison) -> bool:
+        return kernel.current.process.computer is not host.computer
+
+    fleet = Fleet(EAST, EAST, EAST)
+    _, [client] = open_shop(fleet, pause_seconds=2.0)
+    fleet.settle()
+    time.sleep(WAKING_SECONDS)
+    host = next(each for each in fleet.hosts if each.computer is not client.server)
+
+    # This stands for any series of brief reasons, such as members that wake to be compared with a new peer.
+    with patch.object(Comparison, "is_current", is_current):
+        assert states() == {host.name: "unknown"}
+
+    [node] = [each for each in host.nodes if not each.is_system]
+    node.stop()
+    time.sleep(10)
+    assert states() == {host.name: "behind"}
+
+
+@pytest.mark.release
+@simulated
+def test_the_members_that_join_a_slow_founder_are_not_blamed() -> None:
+    fleet = Fleet(*[EAST] * 4)
+    open_shop(fleet, pause_seconds=2.0)
+    identifier = fleet.create("copy", source="shop")
+    founder = fleet.host_named(fleet.placement(identifier).nodes[0].host)
+    until(lambda: len(fleet.placement(identifier).nodes) == 3)
+
+    with faults.delayed(faults.around_host(founder), 1.0):
+        for _ in range(10):
+            time.sleep(2)
+            assert set(checks.blamed(fleet, founder.status())) <= {founder}
 
 
 @pytest.mark.slow
