@@ -265,11 +265,13 @@ def _check_end(fleet: Fleet, identifier: str, clients: list[Client], pool: list[
         return not fleet.call("GetNamedCluster", name=ledger.name)["isAwake"]
 
     def has_nodes() -> bool:
-        # A client that has given up during a cut leaves a session, whose node pauses until a keepalive fails.
+        # A client that has given up during a cut leaves a session, whose node pauses until a keepalive fails. Its
+        # socket may be in the node, in a forwarder, or in a service that relays it.
         nodes = [each for each in fleet.running_nodes() if each.start.config.node.cluster == journal]
-        peers = {each.peer.computer for node in nodes for each in endpoints_of(node) if each.peer}
+        holders = [*nodes, *filter(None, [host.service for host in fleet.hosts])]
+        peers = {each.peer.computer for process in holders for each in endpoints_of(process) if each.peer}
         if nodes:
-            trace(f"{[each.name for each in nodes]} run, and are connected to {sorted(each.name for each in peers)}")
+            trace(f"{[each.name for each in nodes]} run, with connections to {sorted(each.name for each in peers)}")
         return bool(nodes) and peers.isdisjoint(fleet.offices.values())
 
     fleet.settle(HEAL_SECONDS_MAX)
