@@ -113,19 +113,26 @@ class Repair:
                 changes["placement", placement.key] = replace(placement, nodes=(), extras=())
         return changes
 
+    def _own_member(self, placement: Placement) -> Node | None:
+        return next((node for node in placement.nodes if (node.host, node.state) == (self._links.name, "member")), None)
+
     def _member_bytes(self, placement: Placement) -> int:
         """Return the size of this host's member, which a new one will have too, or 0 if there is none like it."""
-        own = [node for node in placement.nodes if (node.host, node.state) == (self._links.name, "member")]
-        return sum(self._file_bytes(node.identifier) for node in own if placement.layout != "converting")
+        own = self._own_member(placement)
+        return self._file_bytes(own.identifier) if own is not None and placement.layout != "converting" else 0
 
     async def _evict(self) -> None:
         """Name the member that should leave this host's disk, or none. Its steward then moves it."""
         name, capacity = self._links.name, Capacity.of(self._state, self._links, self.lost)
 
         # An eviction that has been announced is reconsidered even when the disk has room again, to withdraw it.
-        is_needed = capacity.is_filling(name) or self._links.present[name].evicted
+        evicted = self._links.present[name].evicted
+        is_needed = capacity.is_filling(name) or evicted
         placements = self._state.placements.values() if is_needed and not self.is_paused else ()
-        sizes = {each: size for each in placements if (size := self._member_bytes(each))}
+        sizes = {each: self._member_bytes(each) for each in placements if self._own_member(each) is not None}
+
+        # A member that is about to give up its tables is not worth moving, but a move that has begun is finished.
+        sizes = {each: size for each, size in sizes.items() if size or each.key == evicted}
         self._links.announce(evicted=to_evict(name, sizes, capacity))
 
     def _observe(self, now: float) -> None:

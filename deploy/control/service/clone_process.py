@@ -152,8 +152,8 @@ def _clone_member(order: CloneOrder, config: Config) -> None:
     source = Path(order.source_directory)
     unlock_for_command(source)
     control = read_control_file(source)
-    if control.is_partial:  # unlike a ControlError, this is not tried again
-        raise BranchError("the source's tables have moved to storage nodes; try again, or check backup_target")
+    if control.is_partial:  # The service tries again only if the source has an archive.
+        raise BranchError("the source's tables have moved to storage nodes, and it has no archive; check backup_target")
     if order.timestamp_us is None:
         create_branch(source, config)
         return

@@ -145,6 +145,7 @@ class Lifecycle:
         async with self._store.lock(f"clone/{queue}/{is_branch}"), self._branching if is_branch else self._cloning:
             # An earlier attempt may have left some files.
             await _remove(directory / SCRATCH_NAME, directory / DATA_NAME)
+            address = self._address(cluster, source)
             try:
                 refusal = await self._room_refusal(cluster, source)
                 await asyncio.to_thread((directory / SCRATCH_NAME).mkdir)
@@ -157,6 +158,9 @@ class Lifecycle:
             await _remove(directory / SCRATCH_NAME)
 
         if (failure := result.failure) is not None:
+            # A source that has given up its tables in the meantime can be cloned from its archive.
+            if not address and self._address(cluster, source):
+                raise ControlError("its source's tables have moved to storage nodes")
             logger.error("cluster %s could not be copied from its source: %s", identifier, failure.message)
             await _remove(directory / DATA_NAME)
 

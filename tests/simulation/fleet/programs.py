@@ -40,7 +40,7 @@ FORK_SECONDS = 0.05
 PROGRAM_SECONDS = 0.5
 """The time that a new interpreter takes for its imports."""
 
-before_joining: list[Callable[[], None]] = []
+before_joining: list[Callable[[], object]] = []
 """What each new member does before it starts."""
 states: dict[Path, State] = {}
 """The copy of the fleet's state that was last opened in each directory."""

@@ -11,14 +11,20 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
 from deploy.control.fleet import conversion
 from deploy.control.fleet.commands import DRAIN, ask
+from deploy.control.fleet.repair import PAUSE_SECONDS
 from deploy.control.fleet.state import Node
+from deploy.control.service import clone_process
+from deploy.control.service.clone_process import create_clone
+from deploy.control.service.clusters import CloneOrder
 from tests.deploy.control.fleet import test_growth
 from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST
+from tests.simulation.fleet import faults, programs
 from tests.simulation.fleet.launcher import simulated
 from tests.simulation.fleet.random_run import LARGE_BYTES
 from tests.simulation.fleet.scenarios import Fleet, until
@@ -120,14 +126,58 @@ def test_faults_of_a_grown_cluster() -> None:
 def test_a_new_branch_of_a_large_encrypted_cluster_is_branched() -> None:
     settings = {"backup_target": BUCKET_URL, "kms_key": KMS_KEY, "gateways_max": 1, "storage_nodes_max": 2}
     with Fleet(*[EAST] * 3, idle_seconds=2, profile="postgres", **settings) as fleet:
-        cluster = fleet.client().create_cluster()
-        vars(conversion)["DISK_PARTS"] = fleet.host(0).computer.disk_bytes // LARGE_BYTES
-        fleet.run(0, cluster, "CREATE TABLE bulk AS SELECT g, repeat(md5(g::text), 32) FROM generate_series(1, 300) g")
-        until(lambda: fleet.run(0, cluster, "SELECT 1") and fleet.placement_of(0, cluster).layout == "ranged")
+        _convert(fleet, cluster := _convertible_cluster(fleet), "ranged")
         for _ in range(2):
             cluster = fleet.branch(cluster)
             fleet.client().get_waiter("cluster_active").wait(identifier=cluster["identifier"], WaiterConfig=PATIENTLY)
         assert fleet.run(0, cluster, "SELECT count(*) FROM bulk") == [(300,)]
+
+
+def _convertible_cluster(fleet: Fleet) -> dict[str, Any]:
+    cluster: dict[str, Any] = fleet.client().create_cluster()
+    fleet.run(0, cluster, "CREATE TABLE bulk AS SELECT g, repeat(md5(g::text), 32) FROM generate_series(1, 300) g")
+    return cluster
+
+
+def _convert(fleet: Fleet, cluster: dict[str, Any], layout: str) -> None:
+    """Make a cluster count as large, and keep it awake until it has a layout."""
+    vars(conversion)["DISK_PARTS"] = fleet.host(0).computer.disk_bytes // LARGE_BYTES
+    until(lambda: fleet.run(0, cluster, "SELECT 1") and fleet.placement_of(0, cluster).layout == layout)
+
+
+@simulated
+def test_a_branch_succeeds_if_its_source_is_converted_meanwhile() -> None:
+    def create_late(order: CloneOrder) -> object:
+        until(lambda: fleet.simulated.placement(cluster["identifier"]).layout == "ranged")
+        return create_clone(order)
+
+    with Fleet(*[EAST] * 3, backup_target=BUCKET_URL, idle_seconds=2, gateways_max=1, profile="postgres") as fleet:
+        cluster = _convertible_cluster(fleet)
+        with patch.object(clone_process, "create_clone", create_late):
+            branch = fleet.branch(cluster)
+            _convert(fleet, cluster, "ranged")
+        fleet.client().get_waiter("cluster_active").wait(identifier=branch["identifier"], WaiterConfig=PATIENTLY)
+        assert fleet.run(0, branch, "SELECT count(*) FROM bulk") == [(300,)]
+
+
+@simulated
+def test_an_eviction_is_finished_if_its_cluster_is_converted_meanwhile() -> None:
+    def members() -> dict[str, str]:
+        return {node.host: node.state for node in fleet.placement_of(0, cluster).nodes}
+
+    with Fleet(*[EAST] * 4, backup_target=BUCKET_URL, idle_seconds=2, gateways_max=1, profile="postgres") as fleet:
+        cluster, copied = _convertible_cluster(fleet), threading.Event()
+        fleet.settle()
+        programs.before_joining.append(copied.wait)
+        evicting = fleet.simulated.host_named(list(members())[-1])
+        with faults.filling_disk(evicting):
+            until(lambda: "joining" in members().values())
+
+        _convert(fleet, cluster, "converting")
+        time.sleep(2 * PAUSE_SECONDS)
+        copied.set()
+        until(lambda: list(members().values()) == ["member"] * 3)
+        assert evicting.name not in members()
 
 
 @simulated
@@ -137,8 +187,7 @@ def test_all_processes_are_killed_at_each_step_of_the_conversion() -> None:
         return placement.layout, sum(node.has_tables for node in placement.nodes)
 
     with Fleet(*[EAST] * 3, backup_target=BUCKET_URL, idle_seconds=2, gateways_max=2, profile="postgres") as fleet:
-        cluster, steps = fleet.client().create_cluster(), []
-        fleet.run(0, cluster, "CREATE TABLE bulk AS SELECT g, repeat(md5(g::text), 32) FROM generate_series(1, 300) g")
+        cluster, steps = _convertible_cluster(fleet), []
         vars(conversion)["DISK_PARTS"] = fleet.host(0).computer.disk_bytes // LARGE_BYTES
         while True:
             steps.append(step())
