@@ -28,8 +28,8 @@ from tests.simulation.fleet.fleet import EAST, OHIO, REGIONS, WEST, Fleet, Host,
 from tests.simulation.fleet.launcher import simulated
 from tests.simulation.fleet.operator_checks import answered
 from tests.simulation.fleet.system.boreal import BUCKET_URL
-from tests.simulation.fleet.system.kernel import kernel
-from tests.simulation.fleet.system.network import network
+from tests.simulation.fleet.system.kernel import Computer, kernel
+from tests.simulation.fleet.system.network import PACKET_BYTES, network
 from tests.simulation.fleet.trace import trace
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
@@ -274,6 +274,17 @@ def test_the_members_that_join_a_slow_founder_are_not_blamed() -> None:
         for _ in range(10):
             time.sleep(2)
             assert set(checks.blamed(fleet, founder.status())) <= {founder}
+
+
+@simulated
+def test_the_backlog_of_a_simulated_link_ends_with_its_low_bandwidth() -> None:
+    link, sent_at = network.link(Computer("one", "10.7.0.1", ""), Computer("other", "10.7.0.2", "")), list[float]()
+    with faults.narrow(faults.Path("a link", [link], [], []), PACKET_BYTES):
+        for packet_count in (2, 100):
+            link.enqueue(bytes(packet_count * PACKET_BYTES), lambda: sent_at.append(kernel.now))
+        time.sleep(4.5)
+    time.sleep(1)
+    assert sent_at == pytest.approx([2, 5], abs=0.1)
 
 
 @pytest.mark.slow

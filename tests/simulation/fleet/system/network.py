@@ -50,7 +50,7 @@ class Link:
         self.source, self.target = source, target
         self.seconds, self.jitter_seconds = (0.00001, 0.0) if source is target else (0.0002, 0.0001)
         self.cut_count, self.loss, self.byte_seconds = 0, 0.0, 0.0
-        self._busy_until = 0.0
+        self._queue: deque[tuple[int, Callable[[], object]]] = deque()  # the size of each packet, and what follows it
 
     @property
     def is_down(self) -> bool:
@@ -61,15 +61,34 @@ class Link:
         """Decide whether a packet gets through."""
         return not self.is_down and not (self.loss and kernel.chance.random() < self.loss)
 
-    def arrival(self, data: bytes = b"") -> float:
-        """Return when data that is sent now arrives."""
-        sent_at = kernel.now
-        if self.byte_seconds:
-            # The lengths of signatures are not from the seed, so they must not affect the time.
-            packet_count = 1 if data and data[0] in _TLS_HANDSHAKE else len(data) // PACKET_BYTES
-            sent_bytes = packet_count * PACKET_BYTES or PACKET_BYTES // 8
-            sent_at = self._busy_until = max(sent_at, self._busy_until) + sent_bytes * self.byte_seconds
-        return sent_at + self.seconds + self.jitter_seconds * kernel.chance.expovariate(1.0)
+    def arrival(self) -> float:
+        """Return when a packet that leaves the queue now arrives."""
+        return kernel.now + self.seconds + self.jitter_seconds * kernel.chance.expovariate(1.0)
+
+    def enqueue(self, data: bytes, on_sent: Callable[[], object]) -> None:
+        """Call a function when the bandwidth has let all earlier data pass, and then this."""
+        if not (self.byte_seconds or self._queue):
+            on_sent()
+            return
+
+        # The lengths of signatures are not from the seed, so they must not affect the time.
+        packet_count = 1 if data and data[0] in _TLS_HANDSHAKE else len(data) // PACKET_BYTES
+        was_idle = not self._queue
+        self._queue += [(PACKET_BYTES, lambda: None)] * (packet_count - 1)
+        self._queue.append((PACKET_BYTES if packet_count else PACKET_BYTES // 8, on_sent))
+        if was_idle:
+            self._send_packet()
+
+    def _send_packet(self) -> None:
+        """Send the first packet at the present bandwidth, so that a backlog ends with the fault that has caused it."""
+
+        def finish() -> None:
+            _, on_sent = self._queue.popleft()
+            if self._queue:
+                self._send_packet()
+            on_sent()
+
+        kernel.call_at(kernel.now + self._queue[0][0] * self.byte_seconds, finish)
 
 
 class File:
@@ -188,8 +207,7 @@ class Endpoint(File):
         # Without acknowledgements, a sender repeats only what it has sent before.
         while has_passed and self._unsent and (is_first or is_acknowledged):
             data = self._unsent.popleft()
-            self._last_arrival = max(there.arrival(data), self._last_arrival)
-            kernel.call_at(self._last_arrival, partial(self._arrive, data))
+            there.enqueue(data, partial(self._travel, partial(self._arrive, data)))
         if has_passed and is_acknowledged:
             self._stalled_at = math.inf
             return
@@ -201,6 +219,12 @@ class Endpoint(File):
         else:
             again = partial(self._transmit, min(2 * timeout_seconds, RETRANSMIT_SECONDS[1]))
             kernel.call_at(min(kernel.now + timeout_seconds, give_up_at), again)
+
+    def _travel(self, on_arrival: Callable[[], None]) -> None:
+        """Delay a packet that has left the link's queue. It does not overtake earlier ones of its connection."""
+        assert self._links is not None
+        self._last_arrival = max(self._links[0].arrival(), self._last_arrival)
+        kernel.call_at(self._last_arrival, on_arrival)
 
     def _arrive(self, data: bytes) -> None:
         peer = self.peer
@@ -222,8 +246,7 @@ class Endpoint(File):
             self.peer.has_ended_input = self.peer.has_ended_output = True
             self.peer.notify()
         elif self._links[0].passes():
-            arrival = max(self._links[0].arrival(), self._last_arrival)
-            kernel.call_at(arrival, partial(self.peer.fail, errno.ECONNRESET))
+            self._links[0].enqueue(b"", partial(self._travel, partial(self.peer.fail, errno.ECONNRESET)))
 
     def fail(self, error: int) -> None:
         """End the connection on this side."""
@@ -349,6 +372,9 @@ class Network:
             if not endpoint.is_closed and self._enqueue(endpoint, target, address) is None:
                 endpoint.fail(errno.ECONNREFUSED)
 
+        def travel() -> None:
+            kernel.call_at(there.arrival() + back.arrival() - kernel.now, answered)
+
         there, back = self.link(endpoint.computer, target), self.link(target, endpoint.computer)
         give_up_at = endpoint.heard_at + (endpoint.user_timeout_seconds or CONNECT_SECONDS_MAX)
         if endpoint.is_closed:
@@ -356,7 +382,7 @@ class Network:
         if kernel.now >= give_up_at:
             endpoint.fail(errno.ETIMEDOUT)
         elif there.passes() and back.passes():
-            kernel.call_at(there.arrival() + back.arrival() - kernel.now, answered)
+            there.enqueue(b"", partial(back.enqueue, b"", travel))
         else:
             again = partial(self._send_syn, endpoint, target, address, 2 * timeout_seconds)
             kernel.call_at(min(kernel.now + timeout_seconds, give_up_at), again)
