@@ -193,6 +193,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         close_time: Called on the leader. Returns a timestamp at or below which it will order no more events.
         on_closed: Called with (Raft index, timestamp) when such a closed timestamp arrives from the current leader.
         may_elect: Takes a term and (term, index) of a candidate's last entry, and returns whether this node may vote.
+        is_stale: Takes a leader's name, and returns whether to drop its entries and heartbeats for now.
     """
 
     _SyncObj__raftCommitIndex: int
@@ -222,6 +223,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         self.close_time: Callable[[], int] = lambda: 0
         self.on_closed: Callable[[int, int], None] = lambda index, closed_us: None
         self.may_elect: Callable[[int, tuple[int, int]], bool] = lambda term, last: True
+        self.is_stale: Callable[[str], bool] = lambda name: False
 
         # Closed timestamps, read leases and fast commit.
         self._newest_closed_us = 0
@@ -658,7 +660,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         """Check whether to deliver an inbound message to pysyncobj, and record any contact from a leader."""
         now = self._clock.monotonic()
         kind = message["type"]
-        if self.abstains:
+        if self.abstains or (kind == "append_entries" and self.is_stale(name)):
             return False
 
         # The cluster has a leader, so any election that was being prepared is over.

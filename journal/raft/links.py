@@ -167,12 +167,16 @@ class Link:
         """Check whether the link is slow for a present reason, and is not just waiting for its recovery period."""
         return self._hysteresis.is_slow and now - self._hysteresis.late_at < TROUBLE_SECONDS
 
+    def waited_seconds(self, now: float) -> float:
+        """Return the age of the oldest probe that has not been answered, or 0."""
+        return now - self._unanswered[0][1] if self._unanswered else 0.0
+
     def report(self, now: float) -> LinkReport | None:
         """Return the state of the link, or None if no round trip has been measured yet."""
         if not self._recent:
             return None
 
-        overdue_seconds = now - self._unanswered[0][1] - self._limit_seconds if self._unanswered else 0.0
+        overdue_seconds = self.waited_seconds(now) - self._limit_seconds
         if self._hysteresis.is_slow:
             state = LinkState.SLOW
         elif overdue_seconds > SILENT_SECONDS:

@@ -16,6 +16,9 @@ A slow leader hands over (`journal.raft.leadership_transfer`). A delayed member 
 (`journal.runtime.leases`), so that no commit waits for it, and no automatic transfer. The judgment only chooses among
 actions that are safe at any time, so a wrong one costs latency and nothing else.
 
+On a saturated link, the hand-over waits behind old heartbeats, each of which would put off an election. So the others
+ignore a leader with a slow network while its answers take longer than `STALE_SECONDS`, as if its messages were lost.
+
 A member of release 0.2.0 reports nothing. Its links are judged by their other ends.
 """
 
@@ -35,6 +38,7 @@ from journal.raft.transport import PeerTransport
 logger = logging.getLogger(__name__)
 
 DISK_SECONDS = 3.0
+STALE_SECONDS = 5.0
 _JUDGE_SECONDS = 0.25
 _STALLS_COUNT = 80
 """The number of timer ticks whose stalls count as recent: two seconds with the default heartbeat."""
@@ -109,6 +113,12 @@ class Slowness:
     def could_lead(self, name: str) -> bool:
         """Check whether a member is not delayed, and is known to reach a majority without a slow link."""
         return name not in self.delayed and self._reaches_majority(name, LinkState.DOUBTFUL)
+
+    def is_stale(self, name: str) -> bool:
+        """Check whether the messages of a peer are too old to show that it still leads, and others could do better."""
+        if name not in self.members or name not in self._own_links:
+            return False
+        return self._own_links[name].waited_seconds(self._monotonic()) > STALE_SECONDS and self._has_slow_network(name)
 
     def majority_seconds(self, name: str) -> tuple[float, float] | None:
         """Return the recent and the usual round trip from a member to its nearest majority, or None if unknown."""

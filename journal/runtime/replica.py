@@ -353,6 +353,7 @@ class Replica:
         transport.own_history, transport.compare = self.histories.own, self.histories.compare
         transport.on_difference = self.histories.on_difference
         consensus.may_elect = self.histories.may_elect
+        consensus.is_stale = self.slowness.is_stale
 
         # During a catch-up, the events are ahead of a Raft log that may end with entries that never committed.
         self.log.applied_index = lambda: consensus.committed_index if applier.is_suspended else applier.index

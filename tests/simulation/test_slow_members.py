@@ -127,6 +127,19 @@ def test_low_bandwidth(victim: str, bytes_per_second: int) -> None:
 
 
 @pytest.mark.slow
+def test_the_old_heartbeats_of_a_saturated_leader_do_not_put_off_an_election() -> None:
+    async def scenario(regions: Regions) -> None:
+        leader, holder = await settled(regions)
+        regions.add_clients(holder, per_second=2)
+        began = regions.now()
+        bandwidth(500)(regions.cluster, ways_of(regions, leader))
+        await asyncio.sleep(25)
+        assert regions.seconds_until_normal(holder, began, NORMAL_SECONDS) < AIM_SECONDS
+
+    play(scenario)
+
+
+@pytest.mark.slow
 def test_a_leader_resigns_if_its_successor_cannot_get_the_whole_log_in_time() -> None:
     async def scenario(regions: Regions) -> None:
         leader, holder = await settled(regions)
@@ -511,6 +524,10 @@ MUTANTS: list[tuple[Mutant, Callable[[], None]]] = [
     (
         Mutant("a leader never resigns", Consensus, "resign", _always(None)),
         test_a_leader_resigns_if_its_successor_cannot_get_the_whole_log_in_time,
+    ),
+    (
+        Mutant("old heartbeats count", Slowness, "is_stale", lambda _: lambda *_: False),
+        test_the_old_heartbeats_of_a_saturated_leader_do_not_put_off_an_election,
     ),
     (
         Mutant("the usual round trip follows a fault", links.Link, "_learn", _forgets_the_past),
