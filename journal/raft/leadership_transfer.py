@@ -136,12 +136,16 @@ class Transfer:
 
         # A new leader first collects its peers' reports. A witness serves no clients, so it leaves without delay.
         self._led_since = self._led_since or now
-        is_settled = self._consensus.is_witness or now - self._led_since > _TENURE_SECONDS_MIN
-        if self.holding or not is_settled or now - self._tried_at < _RETRY_SECONDS:
+        is_settled = now - self._led_since > _TENURE_SECONDS_MIN
+        if self.holding or not (is_settled or self._consensus.is_witness) or now - self._tried_at < _RETRY_SECONDS:
+            return
+
+        # A witness may have been elected in place of a slow leader, only because the other member lacks a few entries.
+        wanted = self._choose_successor(quieter)
+        if wanted in self._slowness.members and not is_settled:
             return
 
         # Ordering pauses until the successor has the whole log, so it must be nearly there.
-        wanted = self._choose_successor(quieter)
         if wanted and self._is_caught_up(wanted) and not self._reason_against(wanted):
             self._tried_at = now
             if self._slowness.should_hand_over:

@@ -185,4 +185,7 @@ class Link:
             state = LinkState.DOUBTFUL
         else:
             state = LinkState.NORMAL
-        return LinkReport(state, statistics.fmean(self._recent), self._usual_seconds)
+
+        # Behind a growing queue, the round trips that have ended are much shorter than the present one.
+        present_seconds = self.waited_seconds(now) if state is LinkState.SLOW else 0.0
+        return LinkReport(state, max(statistics.fmean(self._recent), present_seconds), self._usual_seconds)

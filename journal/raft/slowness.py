@@ -16,8 +16,8 @@ A slow leader hands over (`journal.raft.leadership_transfer`). A delayed member 
 (`journal.runtime.leases`), so that no commit waits for it, and no automatic transfer. The judgment only chooses among
 actions that are safe at any time, so a wrong one costs latency and nothing else.
 
-On a saturated link, the hand-over waits behind old heartbeats, each of which would put off an election. So the others
-ignore a leader with a slow network while its answers take longer than `STALE_SECONDS`, as if its messages were lost.
+On saturated links, the hand-over waits behind old heartbeats, each of which would put off an election. So the others
+drop the messages of a leader with a slow network while its round trip to a majority exceeds `STALE_SECONDS`.
 
 A member of release 0.2.0 reports nothing. Its links are judged by their other ends.
 """
@@ -118,7 +118,11 @@ class Slowness:
         """Check whether the messages of a peer are too old to show that it still leads, and others could do better."""
         if name not in self.members or name not in self._own_links:
             return False
-        return self._own_links[name].waited_seconds(self._monotonic()) > STALE_SECONDS and self._has_slow_network(name)
+
+        # A follower that ignored the leader on its own would only fall behind, and could not take over.
+        majority_seconds, _ = self.majority_seconds(name) or (0.0, 0.0)
+        own_seconds = self._own_links[name].waited_seconds(self._monotonic())
+        return min(own_seconds, majority_seconds) > STALE_SECONDS and self._has_slow_network(name)
 
     def majority_seconds(self, name: str) -> tuple[float, float] | None:
         """Return the recent and the usual round trip from a member to its nearest majority, or None if unknown."""

@@ -526,7 +526,7 @@ MUTANTS: list[tuple[Mutant, Callable[[], None]]] = [
         test_a_leader_resigns_if_its_successor_cannot_get_the_whole_log_in_time,
     ),
     (
-        Mutant("old heartbeats count", Slowness, "is_stale", lambda _: lambda *_: False),
+        Mutant("old heartbeats count", Slowness, "is_stale", _always(False)),
         test_the_old_heartbeats_of_a_saturated_leader_do_not_put_off_an_election,
     ),
     (
