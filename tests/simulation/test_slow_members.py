@@ -140,6 +140,25 @@ def test_the_old_heartbeats_of_a_saturated_leader_do_not_put_off_an_election() -
 
 
 @pytest.mark.slow
+def test_a_witness_waits_briefly_for_a_successor_that_is_not_slow() -> None:
+    async def scenario(regions: Regions) -> None:
+        cluster, (slow, quick) = regions.cluster, await settled(regions)
+        [witness] = [each for each in cluster.nodes if each not in (slow, quick)]
+        regions.add_clients(quick, per_second=2)
+        delay(0.3)(cluster, ways_of(regions, slow))
+        await cluster.wait_for(lambda: cluster.leader is quick, 20, "the slow member still leads")
+        await asyncio.sleep(3)
+
+        quick.call(lambda: replica(quick).transfer.begin(witness.name, None))
+        await cluster.wait_for(lambda: replica(witness).consensus.is_leader, 5, "the witness does not lead")
+        stages((silence(), 1.0), (delay(0.0), 0))(cluster, between(quick, witness))
+        await asyncio.sleep(3)
+        assert cluster.leader is quick
+
+    play(scenario)
+
+
+@pytest.mark.slow
 def test_a_leader_resigns_if_its_successor_cannot_get_the_whole_log_in_time() -> None:
     async def scenario(regions: Regions) -> None:
         leader, holder = await settled(regions)
