@@ -337,7 +337,9 @@ class TokenTable(LockTable):
                     self._finish_if_answered(number, ask)
 
     def _finish_if_answered(self, number: int, ask: OpenAsk) -> None:
-        if (ask.is_refused or not ask.awaited) and self._asks.pop(number, None) is not None:
+        # After a refusal, SKIP LOCKED goes on to the next row, for which it needs the other peers' answers too.
+        is_final = not ask.awaited or (ask.is_refused and not ask.request & SKIPS)
+        if is_final and self._asks.pop(number, None) is not None:
             ask.wake()
 
     def _give_back(self, peer: Peer, low: bytes, high: bytes) -> None:
