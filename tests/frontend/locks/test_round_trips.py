@@ -1,0 +1,59 @@
+"""How often a node asks a region that has several nodes, whichever of them answers first."""
+
+from __future__ import annotations
+
+from itertools import combinations, permutations
+
+import pytest
+
+from frontend.locks.table import SKIPS, UPDATE, LockConflict
+from tests.frontend.locks.model import ROWS
+from tests.frontend.locks.network import Link, Node, Owner, channel
+from tests.frontend.locks.test_all_orders import settle
+from tests.simulation.loop import SimulatedLoop
+
+
+async def deliver_all(ends: list[Link]) -> None:
+    await settle()
+    while waiting := [end for end in ends if end.on_the_way]:
+        waiting[0].deliver()
+        await settle()
+
+
+@pytest.mark.parametrize("names", list(permutations("abc")))
+def test_skip_locked_has_the_free_rows_after_one_refusal(names: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("storage.waiting.can_wait", lambda: True)
+
+    async def run() -> None:
+        nodes = {name: Node(name, "south" if name == "c" else "north") for name in names}
+        ends = [end for pair in combinations(nodes.values(), 2) for end in channel(*pair, None)]
+        for end in ends:
+            end.node.table.peers.probes = False
+            end.node.adopt(end)
+        await deliver_all(ends)
+
+        async def lock(name: str, key: bytes, request: int) -> tuple[bool, bool]:
+            """Return whether the lock is granted, and whether the node had the last row's tokens at that time."""
+            table, owner, found = nodes[name].table, Owner(), list[tuple[bool, bool]]()
+            table.require(key, owner, request)
+
+            def resume() -> None:
+                try:
+                    next(steps)
+                except (StopIteration, LockConflict) as end:
+                    found.append((isinstance(end, StopIteration), not table._lacking(ROWS[3], UPDATE)))
+
+            steps = table.confirming(owner, resume)
+            resume()
+            await deliver_all(ends)
+            return found[0]
+
+        assert await lock("a", ROWS[0], UPDATE) == (True, True)
+        assert await lock("c", ROWS[0], UPDATE | SKIPS) == (False, True)
+
+    loop = SimulatedLoop()
+    try:
+        loop.run_until_complete(run())
+    finally:
+        loop.close()
+    assert not loop.errors
