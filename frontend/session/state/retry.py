@@ -315,7 +315,7 @@ class StatementRetry:
             row_locks.deadlocks[self._block.newest.catalog.database_oid] += 1
             raise
 
-        integer_kind = "advisory" if owner else "relation"
+        integer_kind: Literal["advisory", "relation"] = "advisory" if owner else "relation"
         seconds = lock_wait.begin("transactionid" if isinstance(conflict.key, bytes) else integer_kind)
         try:
             if not waiter.is_granted:
