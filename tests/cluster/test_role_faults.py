@@ -397,28 +397,30 @@ def test_sorted_loads_are_interrupted(tmp_path: Path, is_power_lost: bool) -> No
             assert " ERROR " not in storage.log.read_text()  # A damaged range would be rebuilt from the journal.
 
 
-def lock_manager(cluster: ScaleOut) -> tuple[Server, Server]:
+def coordinator(cluster: ScaleOut) -> tuple[Server, Server]:
     """Return the one of two gateways that coordinates the region, and the other."""
     first, second = cluster.gateways
     is_second = re.findall(r"(g\d) now coordinates", first.log.read_text())[-1:] == ["g2"]
     return (second, first) if is_second else (first, second)
 
 
-def test_a_stopped_lock_manager_is_replaced(tmp_path: Path) -> None:
-    """Print the delays. `tests/frontend/services/test_region.py` bounds them in virtual time."""
+def test_a_write_goes_on_without_a_stopped_gateway(tmp_path: Path) -> None:
+    """Print the delays. `tests/frontend/locks/test_round_trips.py` bounds them in virtual time."""
     cluster = ScaleOut(tmp_path, storage_nodes=1, gateways=2)
     with under_load(cluster) as ledger:
         for _ in range(5):
-            manager, other = lock_manager(cluster)
-            assert manager.process is not None
+            stopped, other = coordinator(cluster)
+            assert stopped.process is not None
+            with stopped.connect() as connection:  # The row's lock tokens are now at this gateway.
+                connection.execute("UPDATE filler SET md5 = md5 WHERE md5 = md5('1')")
             with other.connect() as connection:
                 log_offset, began = other.log.stat().st_size, time.monotonic()
-                manager.process.send_signal(signal.SIGSTOP)
+                stopped.process.send_signal(signal.SIGSTOP)
                 connection.execute("UPDATE filler SET md5 = md5 WHERE md5 = md5('1')")
-                print(f"a write waited {time.monotonic() - began:.2f} s for the stopped lock manager")
+                print(f"a write waited {time.monotonic() - began:.2f} s for the stopped gateway")
             assert b"which does not answer" in other.log.read_bytes()[log_offset:]
-            manager.kill()
-            restart(manager)
+            stopped.kill()
+            restart(stopped)
             ledger.advance()
 
 

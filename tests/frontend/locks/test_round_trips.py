@@ -1,7 +1,9 @@
-"""How often a node asks a region that has several nodes, whichever of them answers first."""
+"""What a lock costs when another node has its tokens: the number of requests, and the wait for a silent node."""
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import Coroutine
 from itertools import combinations, permutations
 
 import pytest
@@ -11,6 +13,15 @@ from tests.frontend.locks.model import ROWS
 from tests.frontend.locks.network import Link, Node, Owner, channel
 from tests.frontend.locks.test_all_orders import settle
 from tests.simulation.loop import SimulatedLoop
+
+
+def simulate(work: Coroutine[None, None, None]) -> None:
+    loop = SimulatedLoop()
+    try:
+        loop.run_until_complete(work)
+    finally:
+        loop.close()
+    assert not loop.errors
 
 
 async def deliver_all(ends: list[Link]) -> None:
@@ -51,9 +62,24 @@ def test_skip_locked_has_the_free_rows_after_one_refusal(names: str, monkeypatch
         assert await lock("a", ROWS[0], UPDATE) == (True, True)
         assert await lock("c", ROWS[0], UPDATE | SKIPS) == (False, True)
 
-    loop = SimulatedLoop()
-    try:
-        loop.run_until_complete(run())
-    finally:
-        loop.close()
-    assert not loop.errors
+    simulate(run())
+
+
+@pytest.mark.parametrize("region", ["north", "south"])
+def test_the_row_of_a_silent_holder_is_free_within_two_and_a_half_seconds(region: str) -> None:
+    async def run() -> None:
+        silent, asking = Node("a", "north"), Node("b", region)
+        assert silent.table.take(ROWS[0], Owner(), UPDATE)
+        ends = channel(silent, asking, lambda: 0.04)
+        for end in ends:
+            end.node.adopt(end)
+        await asyncio.sleep(1)
+
+        ends[0].set_silent(True)
+        waiter = asking.table.wait(LockConflict(ROWS[0], UPDATE), Owner(), lambda: None)
+        await asyncio.sleep(1.9)
+        assert not waiter.is_granted
+        await asyncio.sleep(0.6)
+        assert waiter.is_granted
+
+    simulate(run())

@@ -18,7 +18,6 @@ from journal.runtime.host import real_environment
 from tests.simulation.loop import SimulatedLoop
 from tests.simulation.network import SimulatedNetwork
 
-TAKE_LOCKS = Kind[int, bool]("take locks")
 REPEAT = Kind[int, str]("repeat")
 
 _HOST = real_environment()
@@ -115,16 +114,16 @@ async def test_a_node_that_is_not_ready_gives_up_the_role(network: Network) -> N
 
 
 @simulated
-async def test_a_silent_coordinator_is_replaced_within_one_and_a_half_seconds(network: Network) -> None:
+async def test_a_silent_coordinator_is_replaced_when_its_link_ends(network: Network) -> None:
     await network.start("a", "b", "c")
     await network.pass_seconds(3)
-    link, replies = network.nodes["b"].links["a"], list[bool | None]()
+    link, replies = network.nodes["b"].links["a"], list[str | None]()
     assert network.coordinators() == "aaa"
     network.silence("a")
-    link.request(TAKE_LOCKS, 0, replies.append)
-    await asyncio.sleep(0.9)
+    link.request(REPEAT, 0, replies.append)
+    await network.pass_seconds(SILENT_SECONDS - 1)
     assert (network.coordinators(), replies) == ("aaa", [])
-    await asyncio.sleep(0.4)
+    await network.pass_seconds(3)
     assert (network.coordinators(), replies) == ("abb", [None])
 
 
