@@ -687,6 +687,7 @@ class FakeAsOfContext(FakeContext):
         self.entered: list[int] = []
         self.block = SimpleNamespace(
             transaction=None,
+            meter=SimpleNamespace(region_waits=None),
             state=IDLE,
             modes=SimpleNamespace(as_of=None),
             is_used=False,

@@ -577,7 +577,7 @@ def test_skip_locked_gives_up_a_new_lock_on_a_row_that_changed_during_the_remote
     store: VersionedStore, monkeypatch: pytest.MonkeyPatch, wait: str, earlier: str
 ) -> None:
     table = LockTable()
-    table.is_remote = table.is_partial = True
+    table.is_partial = True
     transaction = Transaction(store, SNAPSHOT, count(1).__next__, is_read_committed=True, lock_manager=table)
     if earlier == "lock":
         transaction.lock(b"k00", EXCLUSIVE)
