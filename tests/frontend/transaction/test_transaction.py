@@ -584,7 +584,12 @@ def test_skip_locked_gives_up_a_new_lock_on_a_row_that_changed_during_the_remote
     elif earlier == "write":
         transaction.put(b"k00", b"x", UPDATE)
     requests = []
-    monkeypatch.setattr(LockTable, "take_nowait", lambda *given: requests.append(given) or LockTable.take(*given))
+
+    def take_nowait(self: LockTable, key: bytes, owner: Transaction, request: int) -> bool:
+        requests.append(request)
+        return self.take(key, owner, request & locks.STRENGTH_MASK)
+
+    monkeypatch.setattr(LockTable, "take_nowait", take_nowait)
     monkeypatch.setattr(VersionedStore, "changed", lambda *given: bool(requests))
     is_locked = wait == "nowait" or bool(earlier)
     assert transaction.lock_row(b"k00", locks.UPDATE, wait, "t") == is_locked
