@@ -92,8 +92,8 @@ COMMANDS = {
     "inserts": Command(
         "Single-row INSERTs through a gateway",
         "tests.scale inserts",
-        "One client inserts rows with a foreign key and unordered unique values at a full node, at the gateway that "
-        "is its region's lock manager, and at another gateway.",
+        "One client inserts rows with a foreign key and unordered unique values at a full node, and at each of two "
+        "gateways.",
     ),
     "pushdown": Command(
         "Scans and joins through a gateway",
