@@ -161,7 +161,6 @@ class TokenTable(LockTable):
     Attributes:
         process_id_of: Returns the process ID of a lock owner's session, or 0 if it has none.
         on_wait: Called when a wait begins that may close a cycle through other nodes.
-        on_peer_change: Called first when a peer is new, has lost its link, or is forgotten.
     """
 
     def __init__(
@@ -176,7 +175,6 @@ class TokenTable(LockTable):
         self.peers = Peers(name, region, self, frontier, monotonic)
         self.process_id_of: Callable[[LockOwner], int] = lambda owner: 0
         self.on_wait: Callable[[], None] = lambda: None
-        self.on_peer_change: Callable[[], None] = lambda: None
         self._monotonic = monotonic
         self._wall_us = wall_us
         self._stamp = 0
@@ -273,7 +271,6 @@ class TokenTable(LockTable):
     def peer_changed(self, peer: Peer) -> None:
         """Drop all requests between the two nodes. Those of this node are made again if that is still necessary."""
         self.is_partial = bool(self.peers.by_name)
-        self.on_peer_change()
         for entry in [each for each in self._remote_waiters if each[0] is peer]:
             if (waiter := self._remote_waiters.pop(entry, None)) is not None:
                 self.cancel_wait(waiter)
@@ -337,7 +334,9 @@ class TokenTable(LockTable):
                     self._finish_if_answered(number, ask)
 
     def _finish_if_answered(self, number: int, ask: OpenAsk) -> None:
-        if (ask.is_refused or not ask.awaited) and self._asks.pop(number, None) is not None:
+        # After a refusal, SKIP LOCKED goes on to the next row, for which it needs the other peers' answers too.
+        is_final = not ask.awaited or (ask.is_refused and not ask.request & SKIPS)
+        if is_final and self._asks.pop(number, None) is not None:
             ask.wake()
 
     def _give_back(self, peer: Peer, low: bytes, high: bytes) -> None:
@@ -436,7 +435,8 @@ class TokenTable(LockTable):
             locked = [each for each in busy if self.blockers(each, NO_OWNER, request & STRENGTH_MASK)]
 
         # The nodes of a region serve the same clients. One that asks speaks for all of them, and its work counts as
-        # work in that region.
+        # work in that region. The others must not pass this node's waiters, though.
+        is_shared = peer.is_distant and not (ask.first is not None and self.queues.get(lock_key(ask.first[0])))
         snapshot, peers = self.peers.frontier.snapshot, self.peers.by_name.values()
         if peer.link is None:
             return
@@ -446,7 +446,7 @@ class TokenTable(LockTable):
                 ranges = _remove_tokens(peer, spans)
                 if ranges or ask.number:
                     each.link.send(ANSWER, Answer(ask.number, snapshot, ranges, is_refused, locked))
-            elif peer.is_distant and (ranges := _remove_tokens(each, spans)):
+            elif is_shared and (ranges := _remove_tokens(each, spans)):
                 each.link.send(ANSWER, Answer(0, snapshot, ranges))
 
             # The receiver has as many ranges. If it reacted to them, the two could pass tokens to and fro for ever.

@@ -53,11 +53,12 @@ EXCHANGE_SECONDS = 2 * FAR_SECONDS + LAG_SECONDS_MAX
 """The longest time from a request to the use of its answer."""
 
 FREE_SECONDS_MAX = 6 * EXCHANGE_SECONDS
-"""How long a session may wait for a lock that nobody holds, while all links work."""
+"""How long a session may wait for a lock that no session holds, while all links work."""
 NOTICE_SECONDS = PROBE_SECONDS * (PROBES_MAX + 2) + JOIN_SECONDS_MAX
 """How much longer it may wait after a fault. An advisory lock adds `LOST_SECONDS`."""
 
-RUN_SECONDS_MAX = 600.0
+RUN_SECONDS_MAX = {False: 100.0, True: 600.0}
+"""Without faults, and with them."""
 
 ROWS = [(1000).to_bytes(4) + index + bytes([number]) for index in (b"\0\0", b"\0\1") for number in range(4)]
 RELATIONS = [20_000, 20_001]
@@ -306,11 +307,11 @@ class Session:
             return
         model.check_order(self, step, began)
 
-        # A KEY SHARE lock does not conflict with the commit of an update, and no commit of a relation's holder is noted.
+        # A KEY SHARE lock does not conflict with the commit of an update.
         for commit in model.commits.get(key, ()) if strength != KEY_SHARE else ():
             own = self._table.peers.by_name.get(commit.node.name)
             theirs = next((each for each in commit.peers if each.name == self.node.name), None)
-            is_linked = own in self._peers and own.link and theirs and theirs.link and are_ends(own.link, theirs.link)  # type: ignore[arg-type,union-attr]
+            is_linked = own in self._peers and own.link and theirs and theirs.link and are_ends(own.link, theirs.link)
             if is_linked and self.node.view.snapshot < commit.timestamp:
                 raise Violation(f"{self.node.name} has locked {key!r} without the commit of {commit.node.name}")
 
@@ -320,9 +321,9 @@ class Session:
         self.node.frontier.when_applied(timestamp, applied.finish)
         waiting.wait(applied)
         for key in [step.key for step in self.wanted if step.key not in owner.writes]:
-            if self._table.held.get(key) is owner or modes.EXCLUSIVE in self._table.modes_of(key, owner):
-                if key not in RELATIONS:
-                    model.commits[key] = [*model.commits.get(key, [])[-3:], Commit(self.node, self._peers, timestamp)]
+            is_advisory = key in ADVISORY and modes.EXCLUSIVE in self._table.modes_of(key, owner)
+            if is_advisory or (key in ROWS and self._table.held.get(key) is owner):
+                model.commits[key] = [*model.commits.get(key, [])[-3:], Commit(self.node, self._peers, timestamp)]
 
 
 class Model:
@@ -358,7 +359,7 @@ class Model:
             if not self._sessions:
                 self._start_sessions(*self._nodes.values())
             while not has_failed() and not all(session.is_done for session in self._sessions):
-                if self.now() > RUN_SECONDS_MAX:
+                if self.now() > RUN_SECONDS_MAX[self.shape.has_faults]:
                     raise Violation("the sessions do not finish")
                 await self._pass_second()
             self._heal()
@@ -471,11 +472,11 @@ class Model:
     # ── checks ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def check_refusal(self, session: Session, key: LockKey, began: float) -> None:
-        """Check that another session has had to do with a key that a statement did not get at once."""
+        """Check that another session has had to do with a key that a statement did not get immediately."""
         self.counts["refusals"] += 1
         is_wanted = any(step.key == key for each in self._sessions if each is not session for step in each.wanted)
         if not (is_wanted or self.shape.has_faults or self.wanted_at.get(key, 0) > began - 2 * EXCHANGE_SECONDS):
-            raise Violation(f"{session.node.name} refuses {key!r}, which nobody wants")
+            raise Violation(f"{session.node.name} refuses {key!r}, which no session wants")
 
     def check_order(self, session: Session, step: Step, began: float) -> None:
         """Check that a lock was not granted ahead of a much older request. A weaker row lock may be, as on one node."""
@@ -485,23 +486,23 @@ class Model:
         if isinstance(step.key, bytes) and any(each.strength > step.strength for each in queued):
             return  # The others may be behind a waiter that this lock passes.
         for other in self._sessions:
-            if other.queued is None or other.owner.waiter is None:
+            if other.queued is None or other.queued[0].key != step.key or other.owner.waiter is None:
                 continue
             (key, strength, _), since = other.queued
             if isinstance(key, int):
-                must_wait = step.strength in modes.CONFLICTS[strength]
+                # A shared lock can join an earlier waiter's whose tokens have just come, before they are asked back.
+                must_wait = step.strength in modes.CONFLICTS[strength] & modes.CONFLICTS[step.strength]
             else:
                 must_wait = NO_KEY_UPDATE <= strength <= step.strength
-            if key == step.key and must_wait and since < began - 2 * EXCHANGE_SECONDS:
+            if must_wait and since < began - 2 * EXCHANGE_SECONDS:
                 raise Violation(f"{session.node.name} has passed a waiter for {key!r} at {other.node.name}")
 
     def _check_waits(self) -> None:
         """Check that no statement has waited for long while no other session held any of its keys."""
         for session in self._sessions:
             for key in [step.key for step in session.wanted if session.node.table.has(step.key, session.owner)]:
-                if session.asking_since is None or all(step.key != key for step in session.statement):
-                    self.held_at[key] = self.now()
-                elif session.queued is not None and session.queued[0].key != key:
+                is_requested = session.asking_since is not None and any(step.key == key for step in session.statement)
+                if not is_requested or (session.queued is not None and session.queued[0].key != key):
                     self.held_at[key] = self.now()
 
         for session in self._sessions:
