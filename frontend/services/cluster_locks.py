@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
@@ -25,6 +26,7 @@ class ClusterLocks:
         propose, next_txid = backend.journal.propose, backend.next_transaction_id
         self.takeovers = Takeovers(backend.view, propose, next_txid, monotonic, self._on_takeover)
         self.takeovers.is_needed = self._is_node_missing
+        self._is_cut, self._cut_at = False, -math.inf  # Whether a node has no link, and the last time that one had none
         self.table.peers.serve(region.serve)
         self.table.peers.catch_up = self._catch_up
         region.on_change = self._follow_links
@@ -33,14 +35,27 @@ class ClusterLocks:
         """End the waits and the leases that have timed out."""
         region = self._backend.region
         self._frontier.check()
+        self._note_cut()
         self.table.peers.probes = not region.fixed_coordinator
         self.table.peers.forget_ended(region.expected_names())
 
         # The processes of a single node cannot be cut off from each other.
         self.takeovers.maintain(has_quorum=has_quorum or bool(region.fixed_coordinator))
 
+    def has_reached_all_nodes(self, seconds: float) -> bool:
+        """Check whether the locks of this node have been known to all others throughout the last `seconds`."""
+        self._note_cut()
+        return self._cut_at < self._backend.monotonic() - seconds
+
+    def _note_cut(self) -> None:
+        region, was_cut = self._backend.region, self._is_cut
+        self._is_cut = not region.known_names() <= {*region.lock_links(), *region.sought}
+        if was_cut or self._is_cut:
+            self._cut_at = self._backend.monotonic()
+
     def _follow_links(self) -> None:
         region = self._backend.region
+        self._note_cut()
         self.table.peers.update(region.lock_links(), region.sought)
 
     def _is_node_missing(self) -> bool:

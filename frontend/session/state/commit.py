@@ -349,11 +349,19 @@ class SessionCommit:
                 *seen, catalog.database_oid, relation, lost, isolation, txid, self._provenance, verdict.winner
             )
             services.committer.conflicts.note(conflict, verdict.key)
-        if lost is not None and transaction is not None and _is_unguarded_insert(transaction, verdict.key):
-            return late_duplicate(lost, verdict.key, block.session.context) or verdict_error(
-                verdict, catalog, lost, block.session.context, txid
-            )
-        return verdict_error(verdict, catalog, lost, block.session.context, txid)
+        duplicate = None
+        if lost is not None and transaction is not None and self._is_duplicate(transaction, verdict.key):
+            duplicate = late_duplicate(lost, verdict.key, block.session.context)
+        return duplicate or verdict_error(verdict, catalog, lost, block.session.context, txid)
+
+    def _is_duplicate(self, transaction: Transaction, key: bytes) -> bool:
+        """Check whether a conflict on a key shows that the transaction's INSERT would have failed on one server.
+
+        While a link is missing, the other transaction may as well have been one that this one should have waited for.
+        """
+        locks = self._services.cluster_locks
+        age_seconds = (postgres_now() - self._block.session.context.transaction_timestamp) / 1e6
+        return locks is not None and _is_unguarded_insert(transaction, key) and locks.has_reached_all_nodes(age_seconds)
 
     def abandon(self) -> None:
         """Make a pending commit end its transaction without a reply, because the client has disconnected."""

@@ -206,6 +206,7 @@ def judge(case: Case, schema: Schema, ended: list[Observed], *, has_locks: bool,
             continue
         if each.error == "23505" and each.error not in each.answers:  # Another region's insert has committed first.
             assert (is_read_committed, is_one_region) == (True, False), "the insert has not waited"
+            assert has_locks, "the conflict proves no duplicate"
             assert (committed, "insert" in each.steps) == (ended[:1], True), "the late violation has no cause"
             assert state.rows, "the key does not exist"
             continue
