@@ -242,11 +242,9 @@ def test_only_a_read_of_the_written_row_waits_and_the_wait_is_reported(regions: 
         if (waited_ms := waits_ms(n)[cause]) > 1:
             break
     assert value(regions.near, f"SELECT sum({cause}_ms) FROM sys.statements") > waited_ms - 0.01
-    regions.near.execute("SELECT pg_advisory_xact_lock(1)")
-    assert (
-        value(regions.far, "EXPLAIN (ANALYZE, FORMAT JSON) SELECT pg_advisory_xact_lock(1)")[0]["Region Waits"]["lock"]
-        > 0
-    )
+    lock = "SELECT pg_advisory_xact_lock(99)"
+    regions.near.execute(lock)
+    assert value(regions.far, f"EXPLAIN (ANALYZE, FORMAT JSON) {lock}")[0]["Region Waits"]["lock"] > 0
     assert regions.near.execute("EXPLAIN ANALYZE SELECT 1").fetchall()[-1][0].startswith("Region Waits: read_barrier=")
 
 
@@ -260,7 +258,6 @@ def test_only_a_read_of_the_written_row_waits_and_the_wait_is_reported(regions: 
     ],
 )
 def test_no_conflict_with_an_earlier_transaction(regions: Regions, far_sql: str, level: str, near_sql: str) -> None:
-    regions.near.execute("SELECT pg_advisory_lock(3)")  # which prevents a replay
     regions.far.execute(f"BEGIN ISOLATION LEVEL REPEATABLE READ; {far_sql}; COMMIT")
     with regions.near.transaction():
         regions.near.execute(f"SET TRANSACTION ISOLATION LEVEL {level}")
