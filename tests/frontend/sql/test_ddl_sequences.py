@@ -134,6 +134,7 @@ def test_a_step_forward_on_one_node_repeats_no_value_of_another(session: TestSes
             given += range(first, first + (count + 1) * increment, increment)
         given += [user.next_value(oid, catalog) for user in users for _ in range(2 * BLOCK_MIN)]
         assert len(set(given)) == len(given), steps
+        session.rollback()  # Otherwise one transaction would collect the marks of all cases.
 
 
 def test_setval_ends_a_reservation_that_another_node_makes_in_advance(session: TestSession) -> None:
