@@ -119,6 +119,7 @@ def test_a_step_forward_on_one_node_repeats_no_value_of_another(session: TestSes
     """Enumerate four steps on two nodes. Each draws a value, and may skip some within its block or beyond it."""
     session.execute(f"create sequence e increment {increment}")
     [oid] = [each.oid for each in session.catalog.objects.values() if each.name == "e"]
+    observers = session.node.view.observers
     for steps in itertools.product(itertools.product(range(2), (0, 9, 40)), repeat=4):
         session.sequences.set_value(oid, 1 if increment > 0 else -1, False, catalog := session.catalog)
         users, given = [SequenceAllocator(session.node).session(session) for _ in range(2)], list[int]()
@@ -134,7 +135,10 @@ def test_a_step_forward_on_one_node_repeats_no_value_of_another(session: TestSes
             given += range(first, first + (count + 1) * increment, increment)
         given += [user.next_value(oid, catalog) for user in users for _ in range(2 * BLOCK_MIN)]
         assert len(set(given)) == len(given), steps
-        session.rollback()  # Otherwise one transaction would collect the marks of all cases.
+
+        # Otherwise each case would be slowed down by the marks and the allocators of all earlier ones.
+        session.rollback()
+        session.node.view.observers = observers
 
 
 def test_setval_ends_a_reservation_that_another_node_makes_in_advance(session: TestSession) -> None:
