@@ -84,6 +84,8 @@ PRODUCTS = (
     ),
     Product("mlflow", "mlflow_tracking.py", ("mlflow", "psycopg2-binary")),
     Product("pgboss", "pgboss_jobs.mjs", ("pg-boss",)),
+    Product("bullmq", "bullmq_jobs.mjs", ("bullmq", "pg")),
+    Product("vendure", "vendure_shop.mjs", ("@vendure/core@3", "pg")),
     Product("procrastinate", "procrastinate_jobs.py", ("procrastinate", "psycopg[binary]")),
     Product("walflux", "walflux_views.py", ("walflux", "psycopg[binary]")),
     Product("pgadmin", "pgadmin_browser.py", ("pgadmin4",)),

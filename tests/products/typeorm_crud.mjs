@@ -1,4 +1,5 @@
 // TypeORM: synchronize entities, change them, check that no difference remains, and run eight concurrent clients.
+// Two instances share the clients and the migrations. The second uses OTHER_REGION_URL if it is set.
 import 'reflect-metadata'
 import assert from 'node:assert/strict'
 import { DataSource, EntitySchema } from 'typeorm'
@@ -31,8 +32,26 @@ const entities = (later) => [
     },
   }),
 ]
-const open = (later) => new DataSource({
-  type: 'postgres', url: process.env.DATABASE_URL, entities: entities(later), poolSize: 8 }).initialize()
+const urls = [process.env.DATABASE_URL, process.env.OTHER_REGION_URL ?? process.env.DATABASE_URL]
+const open = (later, instance = 0, migrations = []) => new DataSource({
+  type: 'postgres', url: urls[instance], entities: entities(later), migrations, poolSize: 8 }).initialize()
+
+// Each deployment runs one more migration, on the other instance. TypeORM reverts the one with the highest ID.
+const migrations = [1, 2, 3].map((step) => class {
+  name = `Step170000000000${step}`
+  up = (runner) => runner.query(`CREATE TABLE step_${step} (id int PRIMARY KEY)`)
+  down = (runner) => runner.query(`DROP TABLE step_${step}`)
+})
+for (const count of [1, 2, 3]) {
+  const source = await open(false, count % 2, migrations.slice(0, count))
+  await source.runMigrations()
+  if (count === 3) {
+    await source.undoLastMigration()
+    const left = await source.query(`SELECT tablename FROM pg_tables WHERE tablename LIKE 'step%' ORDER BY 1`)
+    assert.deepEqual(left.map((row) => row.tablename), ['step_1', 'step_2'])
+  }
+  await source.destroy()
+}
 
 for (const later of [false, true]) {
   const source = await open(later)
@@ -42,10 +61,10 @@ for (const later of [false, true]) {
   await source.destroy()
 }
 
-const source = await open(true)
+const [source, other] = [await open(true), await open(true, 1)]
 await Promise.all(Array.from({ length: 8 }, async (_, client) => {
   for (let turn = 0; turn < 10; turn++) {
-    await source.transaction(async (manager) => {
+    await (client % 2 ? other : source).transaction(async (manager) => {
       await manager.upsert('Customer', { name: 'Ann', level: 'old' }, ['name'])
       const customer = await manager.findOneOrFail('Customer', { where: { name: 'Ann' }, lock: { mode: 'pessimistic_write' } })
       await manager.save('Purchase', { customer, price: '2.50', lines: [{ client, turn }], labels: ['x'] })
@@ -65,6 +84,7 @@ assert.equal(await source.getRepository('Purchase').count(), 79)
 assert.equal(await source.getRepository('Purchase').count({ withDeleted: true }), 80)
 await source.getRepository('Customer').remove(customer)
 assert.equal(await source.getRepository('Purchase').count({ withDeleted: true }), 0)
+await other.destroy()
 await source.dropDatabase()
 await source.destroy()
-console.log('entities synchronized, changed and synchronized again; 8 clients insert, upsert and lock for 80 rows')
+console.log('a migration reverted; entities synchronized twice; 8 clients insert, upsert and lock for 80 rows')
