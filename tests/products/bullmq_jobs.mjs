@@ -10,10 +10,18 @@ const errors = [];
 const watched = (emitter) => emitter.on("error", (error) => errors.push(error));
 const numbers = (count) => [...Array(count).keys()];
 
+// BullMQ adds its search_path to `options`, which node-postgres would replace with those of the URL.
+function connectionTo(text) {
+  const url = new URL(text);
+  const options = url.searchParams.get("options") ?? undefined;
+  url.searchParams.delete("options");
+  return { connectionString: url.href, options, migrate: true };
+}
+
 async function openQueues(name) {
   const queues = [];
-  for (const connectionString of urls) {
-    const queue = watched(new Queue(name, { connection: { connectionString, migrate: true } }));
+  for (const url of urls) {
+    const queue = watched(new Queue(name, { connection: connectionTo(url) }));
     await queue.waitUntilReady();
     queues.push(queue);
   }
@@ -24,7 +32,7 @@ async function openQueues(name) {
 async function work(name, workerUrls, count) {
   const done = [];
   const run = async (job) => void done.push(job.data.n);
-  const workers = workerUrls.map((connectionString) => watched(new Worker(name, run, { connection: { connectionString } })));
+  const workers = workerUrls.map((url) => watched(new Worker(name, run, { connection: connectionTo(url) })));
   while (done.length < count && !errors.length) await sleep(50);
   await Promise.all(workers.map((worker) => worker.close()));
   assert.deepEqual(errors, []);
