@@ -16,7 +16,9 @@ from typing import Any
 
 import pytest
 
+from frontend.errors import SqlError
 from frontend.locks.takeovers import Takeovers
+from frontend.session.state.advisory_locks import SessionLocks
 from tests.simulation import sql
 from tests.simulation.run import ONE_REGION, run_seed
 from tests.tiers import FUZZ, seeds
@@ -68,3 +70,26 @@ def calls(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
 def test_two_holders_never_both_commit(calls: Counter[str], seed: int) -> None:
     assert run_seed(seed, PLAN).problems == []
     assert FUZZ or (calls["take_over"] and calls["_lose"]), calls
+
+
+@pytest.mark.long
+def test_a_holder_commits_nothing_between_the_takeover_and_its_termination(
+    calls: Counter[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Widen that moment, by never terminating the session."""
+    proposing = SessionLocks.proposing
+
+    def noting_refusals(locks: SessionLocks) -> None:
+        try:
+            proposing(locks)
+        except SqlError as error:
+            calls[error.sqlstate] += 1
+            raise
+
+    monkeypatch.setattr(SessionLocks, "_lost", lambda _: None)
+    monkeypatch.setattr(SessionLocks, "proposing", noting_refusals)
+    for seed in range(13, 33):
+        assert run_seed(seed, PLAN).problems == []
+        if calls["57P01"]:
+            return
+    pytest.fail("no session has tried to commit after it had lost its lock")
