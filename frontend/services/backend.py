@@ -104,6 +104,7 @@ class Backend:
         region: The other SQL nodes of this node's region.
         hurry: Asks the journal to bring `view` up to date now.
         member_formats: Returns the record format that each member reads, by name.
+        possible_sql_members: Returns the names of the members that may serve SQL, whether or not they can be reached.
         begin_derivation, member_room_bytes: See `frontend.services.index_derivation`.
         leads: Returns whether this node runs the cluster-wide jobs.
         in_background: Schedules one step of a job. While clients are using the event loop, each step is followed by a
@@ -125,6 +126,7 @@ class Backend:
     hurry: Callable[[], None]
     is_multi_region: Callable[[], bool]
     member_formats: Callable[[], Mapping[str, int]]
+    possible_sql_members: Callable[[], Iterable[str]]
     begin_derivation: BeginLarge
     member_room_bytes: Callable[[], int]
     fetch_ranges: Callable[[], Coroutine[Any, Any, Overview | None]]

@@ -37,7 +37,7 @@ class ClusterLocks:
         self._frontier.check()
         self._note_cut()
         self.table.peers.probes = not region.fixed_coordinator
-        self.table.peers.forget_ended(region.expected_names())
+        self.table.peers.forget_ended({*region.expected_names(), *self._backend.possible_sql_members()})
 
         # The processes of a single node cannot be cut off from each other.
         self.takeovers.maintain(has_quorum=has_quorum or bool(region.fixed_coordinator))
@@ -47,9 +47,14 @@ class ClusterLocks:
         self._note_cut()
         return self._cut_at < self._backend.monotonic() - seconds
 
+    def _possible_names(self) -> set[str]:
+        """Return the other nodes that may hold locks. A roster lacks the members that this node has not heard from."""
+        region = self._backend.region
+        return {*region.known_names(), *self._backend.possible_sql_members()} - {region.name}
+
     def _note_cut(self) -> None:
         region, was_cut = self._backend.region, self._is_cut
-        self._is_cut = not region.known_names() <= {*region.lock_links(), *region.sought}
+        self._is_cut = not self._possible_names() <= {*region.lock_links(), *region.sought}
         if was_cut or self._is_cut:
             self._cut_at = self._backend.monotonic()
 
@@ -66,7 +71,7 @@ class ClusterLocks:
         region = self._backend.region
         linked = {name for name, peer in self.table.peers.by_name.items() if peer.link is not None}
         older = {*region.links, *region.distant_links} - region.lock_links().keys()
-        return not region.known_names() | region.sought <= linked | older
+        return not self._possible_names() | region.sought <= linked | older
 
     def _catch_up(self, callback: Callable[[], None]) -> None:
         reads = self._backend.reads

@@ -623,11 +623,15 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
 
     def may_be_last_with_tables(self, name: str) -> bool:
         """Check whether a peer may have all tables while no other member is known to. Such members serve SQL."""
-        # A witness has no tables. Any other peer may have them, unless its hello has shown that it does not serve SQL.
         others = [peer.name for peer in self.peers if peer.name != name]
-        is_candidate = any(peer.name == name and not peer.witness for peer in self.peers)
-        may_have = is_candidate and (name not in self._hellos or self.runs_sql_at(name))
-        return may_have and not (self.runs_sql or any(map(self.runs_sql_at, others)))
+        return name in self.possible_sql_members() and not (self.runs_sql or any(map(self.runs_sql_at, others)))
+
+    def possible_sql_members(self) -> list[str]:
+        """Return the names of the members that may serve SQL, which can include this one."""
+        # A witness does not. Any other peer may, unless its hello has shown otherwise.
+        names = [peer.name for peer in self.peers if not peer.witness]
+        possible = [name for name in names if name not in self._hellos or self.runs_sql_at(name)]
+        return [*possible, self._own.name] if self.runs_sql else possible
 
     def member_formats(self) -> dict[str, int]:
         """Return the `record_format` of each member but the witnesses, or 0 if it has not connected to this one."""

@@ -55,7 +55,7 @@ class Status(msgspec.Struct, array_like=True):
         first_position: The oldest position in its event log.
         members: Each member with its region, or "" if that is not known yet.
         entry_bytes_max, transaction_bytes_max, bulk_keys_max: As in `journal.settings.ReplicaSettings`.
-        member_formats: As in `journal.raft.transport`.
+        member_formats, possible_sql_members: As in `journal.raft.transport`.
         has_holders: Whether members hold read leases.
         is_standby: Whether it has no vote in a cluster with several regions, and so learns of commits late.
         room_bytes: The free disk space of a quorum, beyond its reserve.
@@ -82,6 +82,7 @@ class Status(msgspec.Struct, array_like=True):
     trusted_us: int = 0
     expiry_us: int = 0
     doubtful_periods: list[tuple[int, int]] = []
+    possible_sql_members: list[str] = []
 
 
 class Read(msgspec.Struct, array_like=True):

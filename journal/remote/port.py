@@ -155,6 +155,7 @@ class MemberPort:
             replica.clock.confirmed_us(),
             replica.clock.expiry_us(),
             replica.clock.doubtful_periods(),
+            transport.possible_sql_members(),
         )
 
     def _closed_us(self) -> int:

@@ -21,7 +21,7 @@ import pytest
 from psycopg import errors
 
 from tests.cluster.test_region_locks import check_random_transactions
-from tests.cluster.test_three_regions import eventually, value
+from tests.cluster.test_three_regions import eventually, lead, value
 from tests.compat.test_interleavings import Stage, cases, random_interleaving, transcript
 from tests.local_cluster import LocalCluster, NodePlace
 from tests.oracle import Oracle
@@ -389,6 +389,28 @@ def test_an_advisory_lock_has_one_holder_while_a_link_is_cut(tmp_path: Path) -> 
         with pytest.raises(psycopg.OperationalError):
             first.execute("COMMIT")
         assert value(second, "SELECT array_agg(n) FROM log") == [2]
+
+
+@pytest.mark.release
+def test_an_advisory_lock_has_one_holder_after_a_restart_behind_a_cut_link(tmp_path: Path) -> None:
+    """The restarted node has never heard from the holder's member, which is therefore not in its roster."""
+    with running(tmp_path, LocalCluster.module, witness=False) as made:
+        leader = lead(made)
+        holding, restarted = [node for node in made.nodes if node.name != leader]
+        with closing(psycopg.connect(holding.dsn, autocommit=True)) as first:
+            first.execute("CREATE TABLE log (n int); SELECT pg_advisory_lock(1)")
+            made.kill(restarted.name)
+            eventually(lambda: _succeeds(first, "INSERT INTO log VALUES (0)"), 60)
+            made.cut(holding.name, [restarted.name])
+            made.cut(restarted.name, [holding.name])
+            made.start(restarted.name)
+            made.wait_until_ready([restarted.name])
+
+            with closing(psycopg.connect(restarted.dsn, autocommit=True)) as second:
+                second.execute("SELECT pg_advisory_lock(1); INSERT INTO log VALUES (2)")
+                made.heal()
+                with pytest.raises(psycopg.OperationalError):
+                    first.execute("INSERT INTO log VALUES (1)")
 
 
 def _succeeds(session: Connection, sql: str) -> bool:

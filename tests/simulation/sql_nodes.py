@@ -135,6 +135,7 @@ class SqlNodes:
             hurry=lambda: None,
             is_multi_region=replica.transport.is_multi_region,
             member_formats=dict,
+            possible_sql_members=list,
             begin_derivation=lambda txid, snapshot: None,
             member_room_bytes=lambda: 0,
             fetch_ranges=partial(asyncio.sleep, 0, None),

@@ -129,6 +129,7 @@ class GatewaySql(SqlPart):
             hurry=partial(client.barrier, lambda _: None),
             is_multi_region=client.is_multi_region,
             member_formats=client.member_formats,
+            possible_sql_members=lambda: client.status.possible_sql_members,
             begin_derivation=lambda txid, snapshot: None,  # only a member has the rows
             member_room_bytes=lambda: client.status.room_bytes,
             fetch_ranges=part.fetch_ranges,

@@ -49,6 +49,7 @@ class MemberSql(SqlPart):
             hurry=partial(replica.reads.barrier, lambda _: None),
             is_multi_region=replica.transport.is_multi_region if config.node.members else lambda: False,
             member_formats=replica.transport.member_formats if config.node.members else dict,
+            possible_sql_members=replica.transport.possible_sql_members if config.node.members else list,
             begin_derivation=replica.begin_large,
             member_room_bytes=replica.space.least_room_bytes,
             fetch_ranges=member.fetch_ranges,
