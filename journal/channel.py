@@ -85,6 +85,7 @@ class Channel:
         name, region: Those of the other node. With TLS, its certificate has confirmed the name.
         is_closed: Whether the channel has ended. It is never used again.
         may_be_silent: Set this to keep the channel open however long the other end stalls.
+        unanswered_probes_count: The calls of `probe` since the last frame arrived.
         on_closed: Callbacks that run when it ends, after its open requests have been answered with None.
     """
 
@@ -101,7 +102,7 @@ class Channel:
         # Per request number, (decoder of the reply, callback).
         self._open: dict[int, tuple[Callable[[msgspec.Raw], Any], Callable[[Any], None]]] = {}
         self._number = 0
-        self._silent_seconds = self._unanswered_probes_count = 0  # both count since the last frame arrived
+        self._silent_seconds = self.unanswered_probes_count = 0  # both count since the last frame arrived
         self._timer = self._loop.call_later(1, self._beat)
 
     def send(self, kind: Kind[Body, Any], body: Body | msgspec.Raw, number: int = 0) -> None:
@@ -176,8 +177,8 @@ class Channel:
 
     def probe(self, unanswered_max: int) -> None:
         """Ask for a sign of life, or close the channel if nothing has arrived since the last `unanswered_max` calls."""
-        if self._unanswered_probes_count < unanswered_max:
-            self._unanswered_probes_count += 1
+        if self.unanswered_probes_count < unanswered_max:
+            self.unanswered_probes_count += 1
             self.send(_PROBE, 0, -1)  # No node knows this kind, so each replies None, and no request has this number.
         elif not self.is_closed:
             logger.info("closed the connection to %s, which does not answer", self.name)
@@ -226,7 +227,7 @@ class Channel:
 
     def _take(self, frame: bytes) -> None:
         """Handle the messages of one frame. Hot path."""
-        self._silent_seconds = self._unanswered_probes_count = 0
+        self._silent_seconds = self.unanswered_probes_count = 0
         for kind, number, body in decode_frame(frame):
             if self.is_closed:  # an earlier message's handler has closed it
                 return

@@ -48,7 +48,7 @@ from frontend.locks.table import (
     RemoteRequests,
     Waiter,
 )
-from frontend.locks.token_table import REQUESTS_MAX, OpenAsk, OrderedWaiter, TokenTable, is_private
+from frontend.locks.token_table import REQUESTS_MAX, OpenAsk, OrderedWaiter, TokenTable, is_private, stays_behind
 from frontend.locks.tokens import INSERT, lock_key, mode_of, token_key
 from journal.event import FIRST_TABLE, RELATION_BYTES, WriteKind
 from storage import waiting
@@ -215,7 +215,10 @@ class ClusterLockTable(TokenTable):
         if not self._take_here(key, transaction, request):
             return False
         tokens_at = token_key(key)
-        self._recent.note(tokens_at, mode := mode_of(tokens_at, request))
+        mode = mode_of(tokens_at, request)
+        if mode == INSERT and len(transaction.locked_keys) > FEW_REQUESTS:
+            return True  # The rows of a bulk load belong to no region, so that each can get whole ranges of them.
+        self._recent.note(tokens_at, mode)
         if mode == INSERT and not request & (NEAR | PROBE):
             self._fetch_row(tokens_at)
         return True
@@ -227,8 +230,8 @@ class ClusterLockTable(TokenTable):
             return not self._take_here(key, transaction, request)
         if self.blockers(key, transaction, strength):
             return True
-        has_queue = isinstance(key, bytes) and strength >= NO_KEY_UPDATE and key in self.queues
-        return has_queue and not self.has(key, transaction)
+        queue = self.queues.get(key, ()) if isinstance(key, bytes) else ()
+        return stays_behind([each.strength for each in queue], strength) and not self.has(key, transaction)
 
     def _defer(self, key: LockKey, transaction: LockOwner, request: int) -> None:
         # The COMMIT of an optimistic transaction confirms its requests without a task.

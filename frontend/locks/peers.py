@@ -4,8 +4,9 @@
         └── `JOIN_SECONDS_MAX` ──▶ forgotten    └──it says that it stops──▶ forgotten
 
 A node asks only the peers that it has, so two nodes without a link can grant the same lock. The journal then lets only
-one of the holders commit. A lost peer's rows and relations are free once this node has all acknowledged commits. Its
-advisory locks last longer, because a session can rely on one for hours (`frontend.locks.takeovers`).
+one of the holders commit. A lost peer's rows and relations are free once the attempt to connect again has failed, and
+this node has all acknowledged commits. Its advisory locks last longer, because a session can rely on one for hours
+(`frontend.locks.takeovers`).
 """
 
 from __future__ import annotations
@@ -125,6 +126,7 @@ class Peers:
         self._by_link: dict[Channel, Peer] = {}
         self._opened: WeakSet[Channel] = WeakSet()
         self._expected: Set[str] = frozenset()
+        self._reconnecting: set[Peer] = set()  # the lost peers that keep their rows for now
         self._probe_timer: asyncio.TimerHandle | None = None
         self._has_left = False
 
@@ -137,7 +139,7 @@ class Peers:
     # ── links ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def update(self, links: Mapping[str, Channel], sought: Set[str]) -> None:
-        """Follow the links to the other SQL nodes, by name. `sought` are distant nodes that are being connected."""
+        """Follow the links to the other SQL nodes, by name. `sought` are the nodes that are being connected."""
         if self._has_left:
             return
         for name, link in links.items():
@@ -153,8 +155,10 @@ class Peers:
             peer = Peer(name, None, is_distant=is_distant, is_first=False)
             self._replace(name, peer)
             asyncio.get_running_loop().call_later(JOIN_SECONDS_MAX, self._forget, peer)
-        for name in sorted(before - expected):
-            if (absent := self.by_name.get(name)) is not None and absent.link is None and len(absent.tokens) == 1:
+        for absent in [self.by_name[name] for name in sorted(self.by_name.keys() & before - expected)]:
+            if absent in self._reconnecting:
+                self._give_up(absent)
+            elif absent.link is None and len(absent.tokens) == 1:
                 self._forget(absent)
 
     def forget_ended(self, may_be_running: Set[str]) -> None:
@@ -197,8 +201,9 @@ class Peers:
             if previous.link is not None:  # Its other end belongs to an earlier process, or has been closed.
                 previous.link.close()
             self._unlink(previous)
-            self._user.peer_changed(previous)
-        self._user.peer_changed(peer)
+
+        # This makes the waiters ask the new peer. A second call, for that peer, would put them into its queues twice.
+        self._user.peer_changed(previous or peer)
 
     def _unlink(self, peer: Peer) -> None:
         if peer.link is not None:
@@ -213,8 +218,21 @@ class Peers:
             return  # It is forgotten when its last commits have been applied.
         self._unlink(peer)
         self._user.peer_changed(peer)
-        self.catch_up(partial(self._take_rows, peer))
-        asyncio.get_running_loop().call_later(LOST_SECONDS, self._forget, peer)
+        loop = asyncio.get_running_loop()
+        loop.call_later(LOST_SECONDS, self._forget, peer)
+
+        # A new link preserves the locks of both nodes. It gets the time that the probes would still have taken.
+        self._reconnecting.add(peer)
+        if peer.name in self._expected and (probes_left := PROBES_MAX - link.unanswered_probes_count) > 0:
+            loop.call_later(probes_left * PROBE_SECONDS, self._give_up, peer)
+        else:
+            self._give_up(peer)
+
+    def _give_up(self, peer: Peer) -> None:
+        if peer in self._reconnecting:
+            self._reconnecting.remove(peer)
+            if self.by_name.get(peer.name) is peer:
+                self.catch_up(partial(self._take_rows, peer))
 
     def _take_rows(self, peer: Peer) -> None:
         peer.tokens.add(b"", ADVISORY_KEYS, ALL_TOKENS)

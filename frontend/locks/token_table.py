@@ -398,19 +398,20 @@ class TokenTable(LockTable):
         assert ask.first is not None
         key, request = ask.first
         target, strength = lock_key(key), request & STRENGTH_MASK
-        earlier = [each.strength for each in self.queues.get(target, ()) if each.is_upgrade or not ask.is_upgrade]
-        earlier += [
+        queued = [each.strength for each in self.queues.get(target, ()) if each.is_upgrade or not ask.is_upgrade]
+        asking = [
             own.request & STRENGTH_MASK
             for own in self._asks.values()
             if own.key == key and own.order < (ask.stamp, peer.name) and not own.request & PROBE
         ]
+        earlier = queued + asking
         if ask.is_upgrade:
             return isinstance(target, bytes) and any(_yields_to(each, strength, ask.blocks_updates) for each in earlier)
         if isinstance(target, int):
             return not CONFLICTS[strength].isdisjoint(earlier)
 
-        # As on one node, a shared row lock bypasses the queue.
-        return strength >= NO_KEY_UPDATE and max(earlier, default=0) >= NO_KEY_UPDATE
+        # Two requests that have crossed must not take each other's tokens.
+        return stays_behind(queued, strength) or (strength >= NO_KEY_UPDATE and max(asking, default=0) >= NO_KEY_UPDATE)
 
     def _answer_waiter(self, peer: Peer, ask: Ask) -> None:
         assert ask.first is not None
@@ -482,6 +483,14 @@ class TokenTable(LockTable):
 def is_private(key: LockKey) -> bool:
     """Check whether the key belongs to a temporary object, whose identifiers other nodes use too."""
     return key >= TEMPORARY_KEYS if isinstance(key, bytes) else FIRST_TEMPORARY_OID <= key < FIRST_ADVISORY_KEY
+
+
+def stays_behind(queued_strengths: Iterable[int], strength: int) -> bool:
+    """Check whether a request for a row must queue even if no holder conflicts with it.
+
+    As in PostgreSQL, it passes the waiters that may be blocked by a lock which would not block this request.
+    """
+    return any(NO_KEY_UPDATE <= each <= strength for each in queued_strengths)
 
 
 def _yields_to(earlier_strength: int, strength: int, blocks_updates: bool) -> bool:

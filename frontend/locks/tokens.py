@@ -47,6 +47,12 @@ _RECENT_KEY_BYTES_MAX = 128
 
 _CROWDED_ONE_IN = 16
 
+_UNUSED_MODE = -1
+"""Counts as stronger than all modes, and shares a token with the strongest.
+
+Each mode thus needs a token that begins at the other node, which keeps it if a lock is older than their link.
+"""
+
 Span = tuple[bytes, bytes]
 """A half-open range of token keys."""
 TokenRange = tuple[bytes, bytes, int]
@@ -66,6 +72,7 @@ _RELATION_CONFLICTS = {mode: others for mode, others in CONFLICTS.items() if mod
 def _number_pairs(modes: list[int], conflicts: Mapping[int, Set[int]], *, is_first: bool) -> dict[tuple[int, ...], int]:
     """Return the bit of each pair of conflicting modes, by (this node's mode, the other node's mode)."""
     pairs = [(first, second) for first in modes for second in modes if second in conflicts[first]]
+    pairs += [(modes[-1], _UNUSED_MODE), (_UNUSED_MODE, modes[-1])]
     return {pair if is_first else pair[::-1]: 1 << number for number, pair in enumerate(pairs)}
 
 
@@ -87,13 +94,12 @@ class TokenBits:
         bits = _number_pairs(modes, conflicts, is_first=is_first)
 
         self.needed = {mode: sum(bit for (own, _), bit in bits.items() if own == mode) for mode in modes}
-        self.given = {
-            mode: sum(bit for (_, other), bit in bits.items() if conflicts[other] <= conflicts[mode]) for mode in modes
-        }
+        up_to = {mode: {each for each in modes if conflicts[each] <= conflicts[mode]} for mode in modes}
+        self.given = {mode: sum(bit for (_, other), bit in bits.items() if other in up_to[mode]) for mode in modes}
+
+        rank = [*modes, _UNUSED_MODE].index
         self.minted = sum(
-            bit
-            for (own, other), bit in bits.items()
-            if (modes.index(other) < modes.index(own) if own != other else not is_first)
+            bit for (own, other), bit in bits.items() if (rank(other) < rank(own) if own != other else not is_first)
         )
 
 

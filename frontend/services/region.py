@@ -89,7 +89,8 @@ class Region:
         links: The channels to the other live nodes, by name.
         coordinator: The link to the region's coordinator, or None if this node has that role.
         distant_links: The channels to the live nodes of other regions, by name.
-        sought: The nodes of other regions to which `join` is still connecting.
+        sought: The nodes of other regions to which `join` is still connecting, and those of all regions whose link
+            has just broken, while the first attempt to connect again lasts.
         has_distant_nodes: Whether another region has had a SQL node since this node started.
         on_change: Called when the links or `sought` may have changed.
         lost_at: The monotonic time, in seconds, at which each recently lost node was lost, by name.
@@ -215,7 +216,7 @@ class Region:
         The first node that answers says which are alive. The others are not waited for, and none for longer than
         `JOIN_SECONDS_MAX`. Only locks wait for the nodes of other regions.
         """
-        self.sought = self._connect_distant(distant or {})
+        self.sought |= self._connect_distant(distant or {})
         self._choose_coordinator()
         deadline = self._monotonic() + JOIN_SECONDS_MAX
         peers = {**(others or {}), **self._roster()}  # a standby's first client must not wait for the lost voter
@@ -323,7 +324,7 @@ class Region:
             self._end_link(name, links[name])
         if name not in links and not channel.is_closed:
             links[name], channel.may_be_silent = channel, name == self.fixed_coordinator
-            channel.on_closed.append(partial(self._end_link, name))
+            channel.on_closed.append(partial(self._on_closed, name))
             self.lost_at.pop(name, None)
             self.has_distant_nodes |= is_distant
             if is_distant:
@@ -338,6 +339,17 @@ class Region:
         if (link := self._all_links.get(state.name)) is not None:
             self._end_link(state.name, link)
         self.lost_at.pop(state.name, None)
+
+    def _on_closed(self, name: str, link: Channel) -> None:
+        """Connect again immediately. A link also breaks when its route changes, and the locks should outlast that."""
+        if self._all_links.get(name) is not link:
+            return
+        peer = {**self._roster(), **self._distant_roster()}.get(name)
+        if peer is not None:
+            self.sought.add(name)
+        self._end_link(name, link)
+        if peer is not None:
+            self._connect({name: peer})
 
     def _end_link(self, name: str, link: Channel) -> None:
         if self.distant_links.get(name) is link:

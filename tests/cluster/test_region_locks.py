@@ -524,14 +524,18 @@ def test_a_silent_node_blocks_no_row_for_good(paused: int) -> None:
         process = nodes[paused].process
         assert process is not None
         process.send_signal(signal.SIGSTOP)
+        is_holder = paused == 1
         try:
+            if not is_holder:  # The lock lasts, and passes to the waiter without the silent node.
+                sessions.second.execute("COMMIT")
             waiting.result()
             sessions.third.execute("COMMIT")
         finally:
             process.send_signal(signal.SIGCONT)
-        with pytest.raises(errors.SerializationFailure):
-            sessions.second.execute("COMMIT")
-        assert sessions.value("SELECT v FROM t WHERE id = 1") == 2
+        if is_holder:
+            with pytest.raises(errors.SerializationFailure):
+                sessions.second.execute("COMMIT")
+        assert sessions.value("SELECT v FROM t WHERE id = 1") == (2 if is_holder else 3)
         while sessions.value("SELECT count(*) FROM pg_locks"):
             time.sleep(0.05)
 

@@ -105,7 +105,8 @@ def test_explain_reports_the_wait_for_a_holder_and_runs_once(sessions: Sessions)
     sessions.near.execute(f"BEGIN; {ADD}")
     waiting = sessions.blocked(sessions.far, f"EXPLAIN (ANALYZE, FORMAT JSON) {ADD}")
     sessions.near.execute("COMMIT")
-    assert waiting.result().fetchone()[0][0]["Region Waits"]["lock"] > ROUND_TRIP_MS_MIN
+    [report] = waiting.result().fetchone()[0]
+    assert report["Execution Time"] >= report["Region Waits"]["lock"] > ROUND_TRIP_MS_MIN
     assert value(sessions.far, "SELECT v FROM t WHERE id = 1") == 2
 
 

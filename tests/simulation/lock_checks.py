@@ -1,6 +1,6 @@
 """The invariants of lock tokens (`frontend.locks`), checked from outside the nodes.
 
-    after each message    no token is at both ends of a link
+    after each message    no token is at both ends of a link, and no waiter is in a queue twice
     at each grant         no linked node has granted a conflicting lock
     at the end            each token is at one end of its link, and nothing is locked, queued or asked for
 
@@ -18,7 +18,7 @@ from unittest.mock import patch
 
 from frontend.locks.cluster_table import ClusterLockTable
 from frontend.locks.messages import Ask, Request
-from frontend.locks.modes import ACCESS_EXCLUSIVE, CONFLICTS
+from frontend.locks.modes import CONFLICTS
 from frontend.locks.peers import Message, Peer
 from frontend.locks.table import (
     GUARDED,
@@ -45,9 +45,6 @@ _ROW_CONFLICTS = {
     UPDATE: {UPDATE, NO_KEY_UPDATE, SHARE, KEY_SHARE},
 }
 
-Grant = tuple[int, list[Peer]]
-"""A request with its flags, and the peers that its node had when it was granted."""
-
 
 def is_same_connection(one: Any, other: Any) -> bool:
     """Check whether two channels of the simulated network are the ends of one connection."""
@@ -73,7 +70,7 @@ class LockChecks:
         self._counts = counts
         self._are_ends = are_ends
         self._tables: dict[str, tuple[ClusterLockTable, Process | None]] = {}
-        self._grants: dict[tuple[LockOwner, LockKey], list[Grant]] = {}
+        self._grants: dict[tuple[LockOwner, LockKey], list[int]] = {}  # the requests, with their flags
         self._request: int | None = None  # that of the running `_take_here`
 
     @contextmanager
@@ -90,6 +87,9 @@ class LockChecks:
         def checked_handle(table: ClusterLockTable, peer: Peer, message: Message) -> None:
             handle(table, peer, message)
             self._counts["lock messages"] += 1
+            places = [(waiter.key, waiter.order) for waiter in table.remote_waiters()]
+            if len(set(places)) < len(places):
+                self._violation(f"a waiter of {peer.name} is in a queue twice, and so seems to wait for itself")
             if (end := self._other_end(table, peer)) is not None:
                 self._check_tokens(peer, end[1], is_at_rest=False)
 
@@ -141,8 +141,8 @@ class LockChecks:
         """Weaken the grants of a row lock that is not used at their strength. Its holder must ask again for that."""
         if (holder := table.held.get(key)) is not None and strength_of(holder, key) < UPDATE:
             grants = self._grants.get((holder, key), [])
-            for place, (request, known) in enumerate(grants):
-                grants[place] = request & ~STRENGTH_MASK | min(request & STRENGTH_MASK, NO_KEY_UPDATE), known
+            for place, request in enumerate(grants):
+                grants[place] = request & ~STRENGTH_MASK | min(request & STRENGTH_MASK, NO_KEY_UPDATE)
 
     def _check_grant(self, table: ClusterLockTable, key: LockKey, owner: LockOwner, strength: int) -> None:
         request = self._request
@@ -150,31 +150,26 @@ class LockChecks:
             request = owner.waiter.request if isinstance(owner.waiter, OrderedWaiter) else strength
         if not table.has(key, owner):
             self._grants.pop((owner, key), None)
-        peers = list(table.peers.by_name.values())
-        self._grants.setdefault((owner, key), []).append((request, peers))
+        self._grants.setdefault((owner, key), []).append(request)
 
-        for peer in peers:
+        for peer in table.peers.by_name.values():
             if (end := self._other_end(table, peer)) is None:
                 continue
-            other, back = end
-            for holder, (theirs, known) in self._grants_at(other, key):
+            other, _ = end
+            for holder, theirs in self._grants_at(other, key):
                 if peer.is_distant and (request | theirs) & NEAR:
-                    continue
-
-                # The tokens for the strongest mode may all begin at one node, which then never learns of older locks.
-                if back not in known and (request & GUARDED or (isinstance(key, int) and strength == ACCESS_EXCLUSIVE)):
                     continue
                 present = _present_strength(other, key, holder)
                 if _conflict(key, peer.adapt(request), peer.adapt(theirs), present):
                     name = table.peers.name
                     self._violation(f"{name} grants {request:#x} on {key!r} while {peer.name} has granted {theirs:#x}")
 
-    def _grants_at(self, table: ClusterLockTable, key: LockKey) -> Iterator[tuple[LockOwner, Grant]]:
+    def _grants_at(self, table: ClusterLockTable, key: LockKey) -> Iterator[tuple[LockOwner, int]]:
         """Yield the grants behind the locks that are still held on a key."""
         holders = [*table.shares.get(key, ()), *(each for each, _ in table.table_modes.get(key, ()))]
         for holder in dict.fromkeys([*holders, *([table.held[key]] if key in table.held else ())]):
             for grant in self._grants.get((holder, key), ()) if holder not in table.ended else ():
-                if isinstance(key, bytes) or grant[0] & STRENGTH_MASK in table.modes_of(key, holder):
+                if isinstance(key, bytes) or grant & STRENGTH_MASK in table.modes_of(key, holder):
                     yield holder, grant
 
     def leftovers(self) -> list[str]:

@@ -41,6 +41,9 @@ export class Session {
   constructor(account, { keepsSearchPath = false } = {}) {
     this.#account = account;
     this.#settings = keepsSearchPath ? {} : { search_path: "pg_catalog" };
+
+    // A token implies REPEATABLE READ, whose writes would pass the application's row locks and make its COMMIT fail.
+    if (account.cluster?.profile === "postgres") this.#settings.default_transaction_isolation = "read committed";
   }
 
   /** Call `work` with a Connection after all earlier work has ended, and return its result. */

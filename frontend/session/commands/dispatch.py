@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass
 from functools import partial
+from time import perf_counter
 from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
@@ -456,9 +457,13 @@ def _close(client: Client, node: ast.CloseCursor, arguments: Arguments) -> Comma
 
 
 def _explain(client: Client, node: ast.Explain, arguments: Arguments) -> Steps:
+    attempts_at: list[float] = []  # when the first attempt began, and the latest
+
     def attempt() -> Generator[Signal, None, list[tuple[Any, ...]]]:
+        attempts_at[1:] = [perf_counter()]
+        earlier_seconds = attempts_at[-1] - attempts_at[0]
         if not isinstance(node.statement, ast.Execute):
-            return (yield from explain_statement(client, node, arguments))
+            return (yield from explain_statement(client, node, arguments, earlier_seconds))
         prepared = client.statements.find(node.statement.name)
         query = client.statements.syntax_tree(prepared)
         if not isinstance(query, PLANNABLE):
@@ -466,7 +471,8 @@ def _explain(client: Client, node: ast.Explain, arguments: Arguments) -> Steps:
         client.block.current()
         client.statements.plan(prepared)  # It fails if the result columns have changed.
         given = client.statements.arguments(prepared, _values(client, prepared, node.statement))
-        return (yield from explain_statement(client, msgspec.structs.replace(node, statement=query), given))
+        with_query = msgspec.structs.replace(node, statement=query)
+        return (yield from explain_statement(client, with_query, given, earlier_seconds))
 
     rows = yield from client.runner.execute(attempt)
     return CommandResult("EXPLAIN", explain_columns(node), rows)

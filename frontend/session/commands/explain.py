@@ -53,9 +53,13 @@ def explain_columns(node: ast.Explain) -> tuple[logical.Column, ...]:
 
 
 def explain_statement(
-    client: Client, node: ast.Explain, arguments: Arguments
+    client: Client, node: ast.Explain, arguments: Arguments, earlier_seconds: float
 ) -> Generator[Signal, None, list[tuple[Any, ...]]]:
-    """Plan the statement, run it if ANALYZE is given, and return the rows of EXPLAIN."""
+    """Plan the statement, run it if ANALYZE is given, and return the rows of EXPLAIN.
+
+    Args:
+        earlier_seconds: The duration of earlier attempts and their lock waits, which is part of the execution time.
+    """
     options = Options(node)
     statement = node.statement
     if isinstance(statement, ast.AsOfQuery):
@@ -65,12 +69,13 @@ def explain_statement(
         kind = {"DeclareCursor": "DECLARE", "CreateTable": "CREATE TABLE AS"}
         raise unsupported(f"EXPLAIN {kind.get(type(statement).__name__, 'of this statement')}")
     client.block.current()
-    rows: list[tuple[Any, ...]] = yield from run_offloadable(client, _explain(client, statement, options, arguments))
+    work = _explain(client, statement, options, arguments, earlier_seconds)
+    rows: list[tuple[Any, ...]] = yield from run_offloadable(client, work)
     return rows
 
 
 def _explain(
-    client: Client, statement: ast.Statement, options: Options, arguments: Arguments
+    client: Client, statement: ast.Statement, options: Options, arguments: Arguments, earlier_seconds: float
 ) -> Generator[Signal, None, list[tuple[Any, ...]]]:
     """Plan a statement, run it if the options include ANALYZE, and return the rows of EXPLAIN's result."""
     started, reading = perf_counter(), client.meter.reading()
@@ -105,7 +110,8 @@ def _explain(
         yield from drain(_counting_waits(_steps(planned, state, finished), waits), lambda rows: None)
         compiled = finished[0]
         written = len(transaction.writes) - written[0], transaction.buffer.bytes - written[1]
-    execution, used = perf_counter() - started, client.meter.since(reading)
+        confirm_locks(transaction)  # Otherwise this wait would come after the report.
+    execution, used = earlier_seconds + perf_counter() - started, client.meter.since(reading)
 
     described = PlanDescriber(
         compiled,
@@ -146,7 +152,6 @@ def _remote_waits(client: Client, round_trips_count: int) -> dict[str, Any]:
     if client.view.store.is_remote:
         entries["Storage Round Trips"] = round_trips_count
     if client.meter.region_waits is not None and not client.services.options.profile.is_strict:
-        confirm_locks(client.block.current())  # Otherwise this wait would come after the report.
         worker_side = client.replies.worker_side
         seconds = client.meter.region_waits.current if worker_side is None else worker_side.region_waits()
         entries["Region Waits"] = {cause: round(each * 1000, 3) for cause, each in zip(CAUSES, seconds, strict=True)}

@@ -751,7 +751,8 @@ def test_clusters(tmp_path: Path, open_console: Open) -> None:
         console.click("Open")
         console.run("CREATE TABLE t (n int); INSERT INTO t VALUES (1)")
         point = next_second()
-        console.run("UPDATE t SET n = 2")
+        console.run("UPDATE t SET n = 2 RETURNING current_setting('transaction_isolation')")
+        console.has_cells("read committed")
         console.start("SELECT pg_sleep(500)")
         [listed] = service.client().list_clusters()["clusters"]
         with service.connect(service.client().get_cluster(identifier=listed["identifier"])) as other:

@@ -373,7 +373,15 @@ class Model:
     def _start_node(self, name: str, region: str) -> Node:
         node = self._nodes[name] = Node(name, region, self._timestamp, self._chance.random() * SKEW_SECONDS_MAX)
         node.table.peers.catch_up = lambda callback: node.frontier.when_applied(self._timestamp, callback)
+        node.reconnect = partial(self._reconnect, node)
         return node
+
+    def _reconnect(self, node: Node, name: str) -> None:
+        """Replace a broken link, or fail immediately or after a timeout."""
+        is_reachable = self._silent.isdisjoint(permutations((node.name, name)))
+        if is_reachable and name not in node.links and self._chance.random() < 0.5:
+            self._connect(node, self._nodes[name])
+        node.later(self._chance.choice([0, 3 * FAR_SECONDS, JOIN_SECONDS_MAX]), node.stop_seeking, name)
 
     def _start_sessions(self, *nodes: Node) -> None:
         for node in nodes:

@@ -63,6 +63,8 @@ class Node:
             ClusterLockTable, name, region, self.frontier, now, lambda: int((now() + skew_seconds) * 1e6)
         )
         self.links: dict[str, Link] = {}
+        self.sought: set[str] = set()
+        self.reconnect: Callable[[str], None] = self.stop_seeking
         self.handlers: dict[str, tuple[Kind[Any, None], Callable[..., None]]] = {}
         self.table.peers.serve(lambda kind, handler: self.handlers.update({kind.name: (kind, handler)}))
 
@@ -81,13 +83,20 @@ class Node:
             link.on_closed.append(self._drop)
             self._follow_links()
 
+    def stop_seeking(self, name: str) -> None:
+        """End the attempt to connect again, which `reconnect` has begun."""
+        self.sought.discard(name)
+        self._follow_links()
+
     def _drop(self, link: Link) -> None:
-        if self.links.get(link.other.node.name) is link:
-            del self.links[link.other.node.name]
+        if self.links.get(name := link.other.node.name) is link:
+            del self.links[name]
+            self.sought.add(name)
             self._follow_links()
+            self.later(0, self.reconnect, name)
 
     def _follow_links(self) -> None:
-        self.table.peers.update(cast("dict[str, Channel]", self.links), set())
+        self.table.peers.update(cast("dict[str, Channel]", self.links), self.sought)
 
 
 class Link:
@@ -110,7 +119,7 @@ class Link:
         self.on_the_way: deque[list[tuple[str, bytes]] | None] = deque()
         self.sent_count = 0
         self._queued: list[tuple[str, bytes]] = []
-        self._due_count = self._silent_seconds = self._probes_count = 0
+        self._due_count = self._silent_seconds = self.unanswered_probes_count = 0
 
     def send(self, kind: Kind[Any, None], body: object) -> None:
         self.sent_count += 1
@@ -122,8 +131,8 @@ class Link:
             self._transmit(frame)
 
     def probe(self, unanswered_max: int) -> None:
-        if self._probes_count < unanswered_max:
-            self._probes_count += 1
+        if self.unanswered_probes_count < unanswered_max:
+            self.unanswered_probes_count += 1
             self._queue(_PROBE, b"")
         else:
             self.close()
@@ -149,7 +158,7 @@ class Link:
     def deliver(self) -> None:
         """Let the oldest frame of this end arrive."""
         frame, receiver = self.on_the_way.popleft(), self.other
-        receiver._probes_count = 0
+        receiver.unanswered_probes_count = 0
         if frame is None:
             receiver.close()
         for name, body in frame or ():

@@ -8,8 +8,10 @@ from itertools import combinations, permutations
 
 import pytest
 
-from frontend.locks.table import SKIPS, UPDATE, LockConflict
-from tests.frontend.locks.model import ROWS
+from frontend.locks.modes import ACCESS_EXCLUSIVE
+from frontend.locks.peers import LOST_SECONDS
+from frontend.locks.table import GUARDED, KEY_SHARE, SKIPS, UPDATE, LockConflict, LockKey
+from tests.frontend.locks.model import RELATIONS, ROWS
 from tests.frontend.locks.network import Link, Node, Owner, channel
 from tests.frontend.locks.test_all_orders import settle
 from tests.simulation.loop import SimulatedLoop
@@ -80,6 +82,46 @@ def test_the_row_of_a_silent_holder_is_free_within_two_and_a_half_seconds(region
         await asyncio.sleep(1.9)
         assert not waiter.is_granted
         await asyncio.sleep(0.6)
+        assert waiter.is_granted
+
+    simulate(run())
+
+
+@pytest.mark.parametrize(("holder", "asker"), ["ab", "ba"])
+@pytest.mark.parametrize("outcome", ["links again", "is refused", "gets no answer"])
+@pytest.mark.parametrize(
+    ("key", "mode"), [(ROWS[0], UPDATE), (ROWS[0], UPDATE | GUARDED), (RELATIONS[0], ACCESS_EXCLUSIVE)]
+)
+def test_a_lock_outlasts_a_broken_link_while_its_nodes_connect_again(
+    holder: str, asker: str, outcome: str, key: LockKey, mode: int
+) -> None:
+    async def run() -> None:
+        holding, asking, owner = Node(holder, "north"), Node(asker, "south"), Owner()
+        assert holding.table.take(key, owner, KEY_SHARE)
+        holding.reconnect = asking.reconnect = lambda name: None
+
+        def connect() -> Link:
+            ends = channel(holding, asking, lambda: 0.04)
+            for end in ends:
+                end.node.adopt(end)
+            return ends[0]
+
+        link = connect()
+        waiter = asking.table.wait(LockConflict(key, mode), Owner(), lambda: None)
+        await asyncio.sleep(1)
+        link.close()
+        await asyncio.sleep(1)
+        assert not waiter.is_granted
+
+        if outcome == "links again":
+            connect()
+            await asyncio.sleep(2 * LOST_SECONDS)
+            assert not waiter.is_granted
+            assert len(list(holding.table.remote_waiters())) == 1
+            holding.table.release(owner)
+        elif outcome == "is refused":
+            asking.stop_seeking(holder)
+        await asyncio.sleep(1.1 if outcome == "gets no answer" else 0.1)
         assert waiter.is_granted
 
     simulate(run())

@@ -51,7 +51,8 @@ def test_two_modes_share_a_token_exactly_if_they_conflict(
         assert bool(own.given[theirs] & own.needed[mode]) == (theirs in conflicts[mode]), "a holder keeps its tokens"
 
     assert not own.minted & other.minted
-    assert own.minted | other.minted == sum(own.needed.values()) <= ALL_TOKENS
+    assert own.minted | other.minted == sum(own.needed.values()) | sum(other.needed.values()) <= ALL_TOKENS
+    assert all(needed & other.minted for needed in own.needed.values()), "a new link shows the locks that are older"
 
 
 @settings(max_examples=examples(600))

@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import socket
 import time
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from unittest.mock import patch
 
@@ -61,6 +62,33 @@ def test_a_fault_costs_little(kind: str, role: str) -> None:
         # A client of a struck link has a longer way for as long as the fault lasts.
         if not figures.is_struck and not kind.startswith("one link"):
             assert figures.slow_seconds <= SLOW_SECONDS_MAX
+
+
+@pytest.mark.parametrize(
+    "lock",
+    [
+        pytest.param("UPDATE t SET n = n + 1", marks=pytest.mark.slow, id="row"),
+        pytest.param("SELECT pg_advisory_xact_lock(1)", marks=pytest.mark.release, id="advisory"),
+    ],
+)
+@simulated
+def test_a_lock_and_its_waiter_outlast_the_end_of_a_detour(lock: str) -> None:
+    fleet = Fleet(*REGIONS)
+    open_shop(fleet)
+    east, ohio = [partial(query, fleet.offices[region], fleet.url("shop", region)) for region in (EAST, OHIO)]
+    east("CREATE TABLE t AS SELECT 0 AS n")
+    with faults.cut(faults.between_regions(EAST, OHIO)):
+        time.sleep(8)
+    assert not [line for line in trace.lines if "no longer pass through" in line]
+
+    work = f"DO $$ BEGIN EXECUTE '{lock}'; PERFORM pg_sleep({{}}); INSERT INTO t VALUES ({{}}); END $$"
+    with ThreadPoolExecutor(1) as pool:
+        holding = pool.submit(east, work.format(20, 100))
+        time.sleep(1)
+        ohio(work.format(0, 200))
+        assert [line for line in trace.lines if "no longer pass through" in line]
+        assert ohio("SELECT count(*) FROM t") == [(3,)], "the waiter has not waited for the holder"
+        holding.result()
 
 
 @pytest.mark.slow

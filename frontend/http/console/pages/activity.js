@@ -97,7 +97,7 @@ export function ActivityPage({ account }) {
         <${Card} title="Lock moves" note="How often this region has waited for row locks that another one used last">
           <${Table} label="Lock moves" columns=${MOVE_COLUMNS} rows=${moves.data} />
         <//>`}
-      <${Card} title="Conflicts" note="Transactions that failed with 40001, by table and key">
+      <${Card} title="Conflicts" note="Transactions that lost to another commit, by table and key">
         <${Loaded} from=${conflicts}>${(rows) => html`
           <${Table} label="Conflicts" columns=${CONFLICT_COLUMNS} rows=${rows}>
             <${Empty} title="No conflicts">This role sees none since the node started.<//>
@@ -141,13 +141,16 @@ function Sessions({ account, session, sessions }) {
   ];
   const rows = sessions.data ?? [];
   const waiting = rows.filter((row) => row.blockers);
-  const holder = (row) => rows.find(({ pid }) => row.blockers.split(", ").includes(pid));
+  const holderStatement = (row) => {
+    const holder = rows.find(({ pid }) => row.blockers.split(", ").includes(pid));
+    return holder ? statement(holder) : html`<span class="muted">Not listed here. Look in the other region.</span>`;
+  };
   const waitColumns = [
     ["Process", (row) => row.pid],
     ["Waits for", (row) => row.blockers],
     ["For", (row) => duration(row.state_ms), "number"],
     ["Waiting statement", statement, "half"],
-    ["Latest statement of the holder", (row) => statement(holder(row) ?? {}), "half"],
+    ["Latest statement of the holder", holderStatement, "half"],
   ];
   const note = `${count(rows.length, "session")}, ${waiting.length || "none"} waiting for a lock`;
   return html`
