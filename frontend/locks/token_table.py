@@ -215,11 +215,12 @@ class TokenTable(LockTable):
 
     def _enqueue(self, waiter: OrderedWaiter) -> None:
         """Put a waiter into its key's queue: upgrades first, and otherwise in the order of the stamps."""
-        queue = self.queues.setdefault(waiter.key, deque())
-        place = len(queue)
-        while place and _rank(queue[place - 1]) > _rank(waiter):
-            place -= 1
-        queue.insert(place, waiter)
+        queue, rank = self.queues.setdefault(waiter.key, deque()), _rank(waiter)
+
+        # A search from the end could stop at a promoted waiter, which ranks as an upgrade but has kept its place.
+        is_last = not queue or (not queue[-1].is_upgrade and _rank(queue[-1]) <= rank)
+        later = () if is_last else (place for place, each in enumerate(queue) if _rank(each) > rank)
+        queue.insert(next(iter(later), len(queue)), waiter)
         waiter.transaction.waiter = waiter
 
     def _give(self, key: LockKey, transaction: LockOwner, strength: int) -> None:

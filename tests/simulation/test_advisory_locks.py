@@ -76,7 +76,7 @@ def test_two_holders_never_both_commit(calls: Counter[str], seed: int) -> None:
 def test_a_holder_commits_nothing_between_the_takeover_and_its_termination(
     calls: Counter[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Widen that moment, by never terminating the session."""
+    """The session is never terminated here, which widens that interval."""
     proposing = SessionLocks.proposing
 
     def noting_refusals(locks: SessionLocks) -> None:

@@ -46,6 +46,10 @@ def test_seeds(first: int) -> None:
     assert FUZZ or all(counts[each] for each in OCCURRENCES), counts
 
 
+def test_a_promoted_waiter_does_not_put_a_queue_out_of_order() -> None:
+    assert run_model(5254).problems == []
+
+
 def test_the_same_seed_gives_the_same_run() -> None:
     assert run_model(13) == run_model(13)
 
