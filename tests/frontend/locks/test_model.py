@@ -23,7 +23,7 @@ FIRST_SEEDS = {
     "mints_on_locked_keys": 41,
     "upgrades_unordered": 58,
     "asks_for_ever": 1265,
-    "passes_waiters": 291,
+    "passes_waiters": 612,
     "no_upgrades": 7,
     "no_probes": 35,
     "lost_keeps_rows": 19,
