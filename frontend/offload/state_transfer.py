@@ -24,7 +24,7 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from frontend.locks.table import LockKey
+from frontend.locks.table import KEY_SHARE, LockKey, strength_of
 from frontend.transaction.transaction import Transaction
 from frontend.transaction.write_buffer import Write
 from storage.local.write_spill import ROLLED_BACK, SpilledWrites, in_memory
@@ -50,6 +50,7 @@ class SessionChanges(NamedTuple):
         tables_read: See `frontend.transaction.schema_checks.SchemaChecks.read`.
         buffer_bytes: The size of the write buffer.
         locks: New or changed row locks that COMMIT checks.
+        upgrades: See `ForkBaseline._upgrades`. The node must take these locks again, after `apply`.
         deferred: New deferred checks for COMMIT.
         times: The statement and transaction timestamps, if they have been requested.
         random: The state of the session's random number generator, or None if it was not used.
@@ -60,6 +61,7 @@ class SessionChanges(NamedTuple):
     tables_read: set[int]
     buffer_bytes: int
     locks: dict[bytes, int]
+    upgrades: list[tuple[LockKey, int]]
     deferred: list[Any]
     times: tuple[int, int]
     random: Any
@@ -138,6 +140,24 @@ class ForkBaseline:
             return
         yield from transaction.lock_manager.taken_since(self._locked_count, transaction, PACKET_WRITES)
 
+    def _upgrades(self) -> list[tuple[LockKey, int]]:
+        """Return (key, strength) for the rows that were locked before the fork, and have been locked or written since.
+
+        The strength of a lock follows from the write buffer. Until the node has merged that, it sees the weaker lock,
+        and may grant a conflicting one to another transaction.
+        """
+        transaction = self._transaction
+        if transaction is None or not transaction.takes_locks:
+            return []
+        locks, writes = transaction.buffer.locks, in_memory(transaction.buffer.writes)
+        changed = [
+            (key, strength_of(transaction, key))
+            for key in transaction.locked_keys[: self._locked_count + 1]
+            if isinstance(key, bytes)
+            and (locks.get(key) != self._locks.get(key) or writes.get(key) is not self._writes.get(key))
+        ]
+        return [(key, strength) for key, strength in changed if strength > KEY_SHARE]
+
     def writes(self) -> Iterator[Writes]:
         """Yield batches of the writes made since the fork. A write may be sent redundantly, but is never omitted."""
         transaction = self._transaction
@@ -168,6 +188,7 @@ class ForkBaseline:
             set() if transaction is None or transaction.schema_checks is None else transaction.schema_checks.read,
             0 if transaction is None else transaction.buffer.bytes,
             {} if transaction is None else _changed(self._locks, transaction.buffer.locks),
+            self._upgrades(),
             session.block.constraints.pending[self._deferred_count :],
             (context.statement_us, context.transaction_us),
             random if random != self._random else None,

@@ -41,7 +41,7 @@ from frontend.offload import ipc
 from frontend.offload.channel import Channel
 from frontend.offload.child_process import REAP_SECONDS, ChildProcess
 from frontend.offload.interruptible import Offloaded, is_building_shared_cache, offloadable_session, offloaded_to
-from frontend.offload.state_transfer import ForkBaseline
+from frontend.offload.state_transfer import PACKET_WRITES, ForkBaseline
 from frontend.offload.tasks import TICK, WRITABLE, Signal, TaskRunner, client_error, schedule_slice
 from frontend.offload.worker import USED, WorkerSide
 from frontend.transaction.lock_requests import confirm_locks
@@ -450,6 +450,7 @@ class Worker:
                 else:
                     rest, result = value
                     rest.apply(session)
+                    yield from self._take_upgrades(rest.upgrades)
                     return result
         finally:
             session.tasks.uninterruptible = False
@@ -457,6 +458,17 @@ class Worker:
             if transaction is not None and transaction.serializable and kind in (ipc.ALIVE, ipc.OUTPUT, ipc.REQUEST):
                 transaction.reads.add_range(*ALL_TABLES)  # The worker has not reported what it read.
             self.end()
+
+    def _take_upgrades(self, upgrades: list[tuple[LockKey, int]]) -> Generator[Signal, None, None]:
+        """Raise `MustRetry` if another transaction's lock conflicts with one of these. The retry waits, or skips it."""
+        transaction = self._session.block.transaction
+        if transaction is None or transaction.lock_manager is None or transaction.results_sent:
+            return
+        for start in range(0, len(upgrades), PACKET_WRITES):
+            if start:
+                yield TICK
+            if transaction.lock_manager.take_from_worker(upgrades[start : start + PACKET_WRITES], transaction):
+                raise MustRetry
 
     def end(self) -> None:
         """Kill and reap the worker, whatever its state."""
