@@ -494,7 +494,7 @@ class SystemInformation(Protocol):
         """
 
     def signal(self, process_id: int, name: SignalName | None = None, role: int = 0) -> int | None:
-        """Find a session or HTTP stream of the region and, if its login role has the OID `role`, signal it.
+        """Find a session or HTTP stream in any region and, if its login role has the OID `role`, signal it.
 
         Return the OID of its login role, `NO_SESSION`, or None if no node has answered for this process ID. Raise 57014
         if the calling session cancels itself. This may wait, like `activity`.

@@ -17,7 +17,7 @@ time, so a node that restarts, was cut off or was not ready does not take the ro
 partition two nodes may both have the role, so nothing that must be correct can depend on it. A single node's main
 process always has the role, also while it stalls, because its secondary processes can commit nothing without it.
 
-**Other regions.** Their SQL nodes have `distant_links`, which serve the locks (`frontend.locks.peers`).
+**Other regions.** Their SQL nodes have `distant_links`, which serve the locks (`frontend.locks.peers`) and signals.
 """
 
 from __future__ import annotations

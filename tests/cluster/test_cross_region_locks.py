@@ -285,6 +285,23 @@ def test_table_locks_exclude_each_other_at_every_level(sessions: Sessions, level
     sessions.far.execute("COMMIT")
 
 
+def test_a_waiter_is_canceled_and_a_holder_is_terminated_from_another_region(sessions: Sessions) -> None:
+    holder, waiter = sessions.near.info.backend_pid, sessions.far.info.backend_pid
+    sessions.near.execute("DROP ROLE IF EXISTS nobody; CREATE ROLE nobody")
+    sessions.near.execute("BEGIN; UPDATE t SET v = 1 WHERE id = 1")
+    waiting = sessions.blocked(sessions.far, "UPDATE t SET v = v + 2 WHERE id = 1")
+    assert value(sessions.near, f"SELECT pg_cancel_backend({waiter})")
+    with pytest.raises(errors.QueryCanceled):
+        waiting.result()
+
+    waiting = sessions.blocked(sessions.far, "UPDATE t SET v = v + 2 WHERE id = 1")
+    with pytest.raises(errors.InsufficientPrivilege):
+        sessions.also_far.execute(f"SET LOCAL ROLE nobody; SELECT pg_terminate_backend({holder})")
+    assert value(sessions.observer, f"SELECT pg_terminate_backend(unnest(pg_blocking_pids({waiter})), 60000)")
+    waiting.result()
+    assert value(sessions.observer, "SELECT v FROM t WHERE id = 1") == 2
+
+
 def test_optimistic_transactions_ask_no_other_region(sessions: Sessions) -> None:
     sessions.near.execute("BEGIN; SELECT FROM t FOR UPDATE")
     for level in ("REPEATABLE READ", "SERIALIZABLE"):

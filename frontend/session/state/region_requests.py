@@ -13,6 +13,12 @@ if TYPE_CHECKING:
     from frontend.session.state.client import Client
 
 
+def all_nodes(client: Client) -> set[str]:
+    """Return the `among` that makes `ask_region` ask the nodes of all regions."""
+    region = client.services.region
+    return {*region.links, *region.lost_at, *region.distant_links}
+
+
 def ask_region(
     client: Client,
     kind: Kind[Body, Result],

@@ -1,4 +1,4 @@
-"""The sessions of the region: their rows in pg_stat_activity and related views, and signals to them.
+"""The rows of the region's sessions in pg_stat_activity and related views, and signals to the sessions of all regions.
 
 Nothing is replicated. A statement asks the other nodes when it needs their sessions, and applies the privilege rules
 itself, so the same rules hold for the sessions of all nodes.
@@ -14,7 +14,7 @@ from frontend.errors import SqlError
 from frontend.evaluation.system_information import NO_SESSION, NodeActivity, SenderRow, SessionRow, SignalName
 from frontend.session.state.client import Client, clients_of
 from frontend.session.state.clock import POSTGRES_EPOCH_US
-from frontend.session.state.region_requests import ask_region
+from frontend.session.state.region_requests import all_nodes, ask_region
 from frontend.wire.cancellation import NODE_SHIFT
 from frontend.wire.codec.messages import admin_shutdown
 from journal.channel import Kind
@@ -45,7 +45,7 @@ _SIGNAL = Kind[_SignalRequest, int]("signal")
 
 
 def serve_activity(services: Services) -> None:
-    """Answer the requests that `RegionActivity` sends from other nodes of the region."""
+    """Answer the requests that `RegionActivity` sends from other nodes."""
     services.region.serve(_ACTIVITY, lambda link, _, reply: reply(_shortened(_node_activity(services))))
     services.region.serve(_SIGNAL, lambda link, request, reply: reply(_signal_here(services, request)))
 
@@ -81,7 +81,9 @@ class RegionActivity:
         found = _signal_here(client.services, request)
         if found == _ANOTHER_NODE:
             self._forget()
-            replies = ask_region(client, _SIGNAL, request, is_final=lambda reply: reply != _ANOTHER_NODE)
+            replies = ask_region(
+                client, _SIGNAL, request, lambda reply: reply != _ANOTHER_NODE, among=all_nodes(client)
+            )
             found = max(replies.values(), default=_ANOTHER_NODE)
         return None if found == _ANOTHER_NODE else found
 

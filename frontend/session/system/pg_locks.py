@@ -15,7 +15,7 @@ from frontend.locks.table import FIRST_ADVISORY_KEY, LockOwner, LockTable
 from frontend.locks.token_table import OrderedWaiter, RemoteOwner
 from frontend.session.state.advisory_locks import advisory_fields
 from frontend.session.state.client import Client, clients_of
-from frontend.session.state.region_requests import ask_region
+from frontend.session.state.region_requests import all_nodes, ask_region
 from journal.channel import Kind
 
 if TYPE_CHECKING:
@@ -42,7 +42,7 @@ def serve_lock_views(services: Services) -> None:
 
 def lock_rows(client: Client) -> list[LockRow]:
     """Return the rows of pg_locks. As in PostgreSQL, a row lock wait appears as a wait for a transaction ID."""
-    others = ask_region(client, _LOCK_ROWS, 0, among=_nodes_to_ask(client.services))
+    others = ask_region(client, _LOCK_ROWS, 0, among=all_nodes(client))
     return _with_current_ids([*_node_rows(client.services), *[row for rows in others.values() for row in rows]])
 
 
@@ -57,13 +57,8 @@ def _with_current_ids(rows: list[LockRow]) -> list[LockRow]:
 
 def blocking(client: Client, process_id: int) -> list[int]:
     """Return the sorted process IDs of the sessions that block the given one."""
-    others = ask_region(client, _BLOCKING, process_id, among=_nodes_to_ask(client.services))
+    others = ask_region(client, _BLOCKING, process_id, among=all_nodes(client))
     return sorted(set(_node_blocking(client.services, process_id)).union(*others.values()))
-
-
-def _nodes_to_ask(services: Services) -> set[str]:
-    region = services.region
-    return {*region.links, *region.lost_at, *region.distant_links}
 
 
 def _node_blocking(services: Services, process_id: int) -> list[int]:

@@ -1,4 +1,4 @@
-"""Server signaling functions (PostgreSQL manual, 9.28.2): cancel a query or terminate a session of the region.
+"""Server signaling functions (PostgreSQL manual, 9.28.2): cancel a query or terminate a session in any region.
 
 The caller needs the privileges of the target session's role or of pg_signal_backend. Only a superuser may signal a
 superuser's session.
