@@ -209,6 +209,12 @@ class Transaction(Reader):
             return self.get(key)
         return self.meter.count_lookup(key, self.store.get_joined(key, self.snapshot))
 
+    def guard_inserts(self) -> None:
+        """Make all further inserts wait for those of other regions. After a wait, MERGE can update the row instead."""
+        if self.takes_locks and self.lock_manager is not None and self.lock_manager.is_partial:
+            self.remote_requests = self.remote_requests or RemoteRequests()
+            self.remote_requests.guards_all = True
+
     def find(self, key: bytes, is_guarded: bool = False) -> bytes | None:
         """Return the visible value of `key`, or None, for a uniqueness check before writing the same key.
 

@@ -214,6 +214,20 @@ def test_a_plain_insert_and_an_upsert_wait_for_each_other(sessions: Sessions, up
     assert type(waiting.exception()) is (errors.UniqueViolation if upsert_is_first else type(None))
 
 
+MERGE = """MERGE INTO u USING (SELECT 9 AS id) s ON u.id = s.id
+    WHEN MATCHED THEN UPDATE SET v = v + 1 WHEN NOT MATCHED THEN INSERT VALUES (9, 1)"""
+
+
+@pytest.mark.parametrize("first", ["INSERT INTO u VALUES (9, 1)", MERGE], ids=["insert", "merge"])
+@pytest.mark.parametrize(("end", "expected"), [("COMMIT", 2), ("ROLLBACK", 1)])
+def test_merge_waits_for_an_insert_as_on_one_node(sessions: Sessions, first: str, end: str, expected: int) -> None:
+    sessions.far.execute(f"BEGIN; {first}")
+    waiting = sessions.blocked(sessions.near, f"BEGIN; {MERGE}; COMMIT")
+    sessions.far.execute(end)
+    waiting.result()
+    assert value(sessions.far, "SELECT v FROM u WHERE id = 9") == expected
+
+
 @pytest.mark.parametrize("holder_is_far", [False, True])
 @pytest.mark.parametrize(
     ("held", "wanted"),

@@ -696,6 +696,8 @@ def produce_merge(pipe: Pipeline, node: logical.Merge, scope: Scope, needed: Nee
         for operation in operations
         if any(action.kind == operation.lower() for action in node.actions)
     }
+    if "insert" in triggers:
+        function.line("transaction.guard_inserts()")
 
     def each(inner: Scope) -> None:
         actions = _MergeActions(pipe, node, inner, triggers)
