@@ -76,6 +76,7 @@ class Kind(Generic[Body, Result]):
 
 _REPLY = Kind[object, None]("")
 _PROBE = Kind[int, None]("probe")
+_PROBE_NUMBER = -1
 
 
 class Channel:
@@ -85,7 +86,7 @@ class Channel:
         name, region: Those of the other node. With TLS, its certificate has confirmed the name.
         is_closed: Whether the channel has ended. It is never used again.
         may_be_silent: Set this to keep the channel open however long the other end stalls.
-        unanswered_probes_count: The calls of `probe` since the last frame arrived.
+        unanswered_probes_count: The calls of `probe` whose replies have not arrived.
         on_closed: Callbacks that run when it ends, after its open requests have been answered with None.
     """
 
@@ -102,7 +103,8 @@ class Channel:
         # Per request number, (decoder of the reply, callback).
         self._open: dict[int, tuple[Callable[[msgspec.Raw], Any], Callable[[Any], None]]] = {}
         self._number = 0
-        self._silent_seconds = self.unanswered_probes_count = 0  # both count since the last frame arrived
+        self._silent_seconds = 0  # since the last frame arrived
+        self.unanswered_probes_count = 0
         self._timer = self._loop.call_later(1, self._beat)
 
     def send(self, kind: Kind[Body, Any], body: Body | msgspec.Raw, number: int = 0) -> None:
@@ -176,10 +178,13 @@ class Channel:
             self._loop.call_soon(self._report_closed)  # not now, because the caller may be inside `send`
 
     def probe(self, unanswered_max: int) -> None:
-        """Ask for a sign of life, or close the channel if nothing has arrived since the last `unanswered_max` calls."""
+        """Ask for a reply, or close the channel if those to the last `unanswered_max` calls are all missing.
+
+        Other frames do not count, because a congested link delivers some, many seconds late.
+        """
         if self.unanswered_probes_count < unanswered_max:
             self.unanswered_probes_count += 1
-            self.send(_PROBE, 0, -1)  # No node knows this kind, so each replies None, and no request has this number.
+            self.send(_PROBE, 0, _PROBE_NUMBER)  # No node knows this kind, so each replies None.
         elif not self.is_closed:
             logger.info("closed the connection to %s, which does not answer", self.name)
             abort(self._writer)
@@ -227,7 +232,7 @@ class Channel:
 
     def _take(self, frame: bytes) -> None:
         """Handle the messages of one frame. Hot path."""
-        self._silent_seconds = self.unanswered_probes_count = 0
+        self._silent_seconds = 0
         for kind, number, body in decode_frame(frame):
             if self.is_closed:  # an earlier message's handler has closed it
                 return
@@ -239,6 +244,8 @@ class Channel:
                     reply = request[0](body)  # if this raises, the request is still open and is answered with None
                     del self._open[number]
                     request[1](reply)
+                elif number == _PROBE_NUMBER:
+                    self.unanswered_probes_count -= 1
                 continue
 
             # `found` is (decoder, handler). The sender may be newer, and gets None for a kind that is unknown here.

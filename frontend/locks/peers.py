@@ -20,7 +20,7 @@ from weakref import WeakSet
 
 from frontend.locks.frontier import ViewFrontier
 from frontend.locks.messages import ANSWER, ASK, OPEN, WITHDRAW, Answer, Ask
-from frontend.locks.table import NEAR, NEW
+from frontend.locks.table import KEY_SHARE, NEAR, NEW
 from frontend.locks.tokens import (
     ADVISORY_KEYS,
     ALL_TOKENS,
@@ -43,7 +43,7 @@ LOST_SECONDS = 10.0
 
 PROBE_SECONDS = 0.2
 PROBES_MAX = 10
-"""The link to a node that owes an answer ends when this many probes in a row, one every `PROBE_SECONDS`, are lost."""
+"""The link to a node that owes an answer ends when this many probes, one every `PROBE_SECONDS`, are unanswered."""
 
 _MESSAGES_PER_STEP = 100
 
@@ -95,6 +95,8 @@ class PeerUser(Protocol):
         """React to a peer that is new, has lost its link, or is forgotten. It answers no earlier request."""
 
     def unlocked_spans(self, low: bytes, high: bytes) -> Iterable[Span]: ...
+
+    def shared_keys(self) -> Iterable[bytes]: ...
 
     def awaited_peers(self) -> Iterable[Peer]: ...
 
@@ -181,7 +183,7 @@ class Peers:
             self._open(name, link)
 
     def _open(self, name: str, link: Channel) -> None:
-        """Begin to share tokens. The other node gets those for the weak modes, except where this one has locks."""
+        """Begin to share tokens. The other node gets those for the weak modes, except where a lock conflicts."""
         peer = Peer(name, link, is_distant=link.region != self._region, is_first=self.name < name)
         self._opened.add(link)
         self._by_link[link] = peer
@@ -192,6 +194,8 @@ class Peers:
             peer.tokens.add(low, high, bits.minted)
             for span in self._user.unlocked_spans(low, high):
                 given += peer.tokens.remove(*span, bits.minted)
+        for key in self._user.shared_keys():
+            given += peer.tokens.remove(key, key + b"\0", peer.bits(key).given[KEY_SHARE])
         link.send(ANSWER, Answer(0, self.frontier.snapshot, given))
         self._replace(name, peer)
 

@@ -16,7 +16,7 @@ from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
-from itertools import chain, count
+from itertools import chain, count, islice
 
 from frontend.locks.frontier import ViewFrontier
 from frontend.locks.messages import ANSWER, ASK, WITHDRAW, Answer, Ask, Request
@@ -24,6 +24,7 @@ from frontend.locks.modes import CONFLICTS
 from frontend.locks.peers import Message, Peer, Peers
 from frontend.locks.table import (
     FIRST_ADVISORY_KEY,
+    KEY_SHARE,
     NEAR,
     NO_KEY_UPDATE,
     PROBE,
@@ -305,6 +306,11 @@ class TokenTable(LockTable):
             low = max(low, successor(prefix))
         if low < high:
             yield low, high
+
+    def shared_keys(self) -> list[bytes]:
+        """Return token keys that are locked here, but not against KEY SHARE, such as a table that has only writers."""
+        keys = map(token_key, islice(self.shares, SEARCHED_MAX))
+        return [key for key in keys if self._is_unused(key, KEY_SHARE)]
 
     def _busy_keys(self, low: bytes, high: bytes) -> set[bytes]:
         """Return the token keys in a span that a session of this node has locked, or is about to."""

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from journal.channel import Endpoint, Kind
+from journal.channel import Endpoint, Kind, encode
 from journal.configuration import Peer
 from journal.runtime.host import real_environment
 from loadtest.target import free_port
@@ -43,6 +43,29 @@ def test_requests_in_both_directions_and_refusals() -> None:
             await unanswered
         with pytest.raises(ConnectionError, match="did not answer"):
             await channel.call(DOUBLE, 1)
+        await client.close()
+
+    asyncio.run(run())
+
+
+def test_only_their_replies_answer_probes() -> None:
+    async def run() -> None:
+        port = free_port()
+        server, client = (Endpoint(real_environment(), "shop", name, "north") for name in ("s1", "g1"))
+        server.serve(DOUBLE, lambda channel, number, reply: reply(2 * number))
+        await server.listen("127.0.0.1", port)
+        channel = await client.connect(Peer("s1", "127.0.0.1", port))
+        for _ in range(3):
+            channel.probe(2)
+            await channel.call(DOUBLE, 1)  # Its reply follows that to the probe.
+            assert not channel.unanswered_probes_count
+
+        for _ in range(3):
+            assert not channel.is_closed
+            channel._take(encode(()))  # an old heartbeat
+            channel.probe(2)
+        assert channel.is_closed
+        await server.close()
         await client.close()
 
     asyncio.run(run())

@@ -158,7 +158,6 @@ class Link:
     def deliver(self) -> None:
         """Let the oldest frame of this end arrive."""
         frame, receiver = self.on_the_way.popleft(), self.other
-        receiver.unanswered_probes_count = 0
         if frame is None:
             receiver.close()
         for name, body in frame or ():
@@ -166,7 +165,9 @@ class Link:
                 return
             if name == _PROBE:
                 receiver._queue(_ALIVE, b"")
-            elif name != _ALIVE:
+            elif name == _ALIVE:
+                receiver.unanswered_probes_count -= 1
+            else:
                 kind, handler = receiver.node.handlers[name]
                 handler(receiver, kind.decode_body(msgspec.Raw(body)), None)
 

@@ -11,6 +11,7 @@ import pytest
 from frontend.locks.modes import ACCESS_EXCLUSIVE
 from frontend.locks.peers import LOST_SECONDS
 from frontend.locks.table import GUARDED, KEY_SHARE, SKIPS, UPDATE, LockConflict, LockKey
+from frontend.locks.tokens import token_key
 from tests.frontend.locks.model import RELATIONS, ROWS
 from tests.frontend.locks.network import Link, Node, Owner, channel
 from tests.frontend.locks.test_all_orders import settle
@@ -63,6 +64,26 @@ def test_skip_locked_has_the_free_rows_after_one_refusal(names: str, monkeypatch
 
         assert await lock("a", ROWS[0], UPDATE) == (True, True)
         assert await lock("c", ROWS[0], UPDATE | SKIPS) == (False, True)
+
+    simulate(run())
+
+
+@pytest.mark.parametrize(("holder", "other"), ["ab", "ba"])
+@pytest.mark.parametrize(("key", "strongest"), [(ROWS[0], UPDATE), (RELATIONS[0], ACCESS_EXCLUSIVE)])
+def test_a_shared_lock_from_before_a_link_makes_no_other_ask(
+    holder: str, other: str, key: LockKey, strongest: int
+) -> None:
+    """Otherwise each new link to a slow node would stop the writers of its tables for one more round trip."""
+
+    async def run() -> None:
+        holding, sharing = Node(holder, "north"), Node(other, "south")
+        for node in (holding, sharing):
+            assert node.table.take(key, Owner(), KEY_SHARE)
+        for end in channel(holding, sharing, lambda: 0.04):
+            end.node.adopt(end)
+        await asyncio.sleep(1)
+        assert not sharing.table._lacking(token_key(key), KEY_SHARE)
+        assert holding.table._lacking(token_key(key), strongest)
 
     simulate(run())
 
