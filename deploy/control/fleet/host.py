@@ -380,6 +380,8 @@ class FleetHost:
         has_started = self._links.present[self._own.name].has_been_ready
         started_at = self._started_at + (0 if has_started else WAKING_SECONDS)
         for identifier, held_at in self._nodes.held.items():
+            if self._supervisor.is_silent(identifier):
+                return False  # Its sessions hang, even if it has only just been woken.
             since = max(held_at, self._supervisor.stopped_at(identifier))
             if since > max(started_at, machine.monotonic() - WAKING_SECONDS) and identifier != SYSTEM:
                 continue  # on a busy host, some cluster is always waking, restarting or being deleted

@@ -279,14 +279,21 @@ class Supervisor:
 
     def loads(self) -> dict[str, NodeLoad]:
         """Return the latest reports of the SQL nodes that are running, by identifier."""
-        # Each heartbeat sets `kill_at`, so that also tells when the last one has arrived.
-        late_at = machine.monotonic() + SILENT_SECONDS_MAX - LATE_SECONDS
         silent = {"is_ready": False, "is_stranded": True}
         return {
-            identifier: process.load if process.kill_at > late_at else replace(process.load, **silent)
+            identifier: replace(process.load, **silent) if self.is_silent(identifier) else process.load
             for identifier, cluster in self._clusters.items()
             if (process := cluster.process) and process.load and process.phase != "stopping" and not process.is_paused
         }
+
+    def is_silent(self, identifier: str) -> bool:
+        """Check whether a running node has sent no heartbeat for `LATE_SECONDS`."""
+        process = self._clusters[identifier].process if identifier in self._clusters else None
+        if process is None or process.load is None or process.phase == "stopping" or process.is_paused:
+            return False
+
+        # Each heartbeat sets `kill_at`, so that also tells when the last one has arrived.
+        return process.kill_at <= machine.monotonic() + SILENT_SECONDS_MAX - LATE_SECONDS
 
     def has_lagging_peers(self, identifier: str) -> bool:
         """Check whether a member may have lacked commits when this node's demand last ended."""

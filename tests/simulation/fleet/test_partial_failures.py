@@ -21,6 +21,7 @@ from deploy.control.fleet.comparison import Comparison
 from deploy.control.fleet.host import WAKING_SECONDS
 from deploy.control.fleet.status import CUT_OFF
 from deploy.control.service.moved_sessions import MovedSessions
+from deploy.control.service.supervisor import LATE_SECONDS
 from deploy.server.node.member import Member
 from frontend.http.connections import ADDRESS_COUNT_MAX
 from tests.simulation.fleet import checks, faults, operations, outages
@@ -262,6 +263,20 @@ def test_the_slow_stop_of_a_deleted_cluster_makes_no_host_unready() -> None:
         while fleet.running_nodes():
             assert {each.state for each in fleet.any_host().status().hosts} == {"up"}
             time.sleep(0.5)
+
+
+@pytest.mark.slow
+@simulated
+def test_the_status_is_not_clean_if_a_node_hangs_just_after_it_has_woken() -> None:
+    fleet = Fleet(EAST, EAST, EAST)
+    time.sleep(WAKING_SECONDS)
+    _, [client] = open_shop(fleet, pause_seconds=2.0)
+    until(lambda: client.commits)
+    host = next(each for each in fleet.hosts if each.computer is client.server)
+    [node] = [each for each in host.nodes if not each.is_system]
+    node.stop()
+    time.sleep(LATE_SECONDS + 1)
+    assert host.status().problems
 
 
 @pytest.mark.slow
