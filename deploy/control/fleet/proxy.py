@@ -36,6 +36,8 @@ from journal.pending_connections import PendingConnections
 CHECK_SECONDS = 0.25
 EVACUATION_SECONDS = 2.0
 """How long a node that is not ready has to give up its sessions, before other hosts end those that they proxy."""
+BUSY_SECONDS = 8.0
+"""The same for a node that may only be busy, and so gets no order to give them up."""
 CONNECTING_MAX = 32
 CONNECT_SECONDS_MAX = 5.0
 STALLED_MAX = 512
@@ -315,7 +317,8 @@ class Proxy:
         near = [each for each in others if each.slot.cluster == node.slot.cluster and loads.of(each).is_ready]
 
         # A node that hangs cannot give up its sessions, and neither can one of release 0.2.0.
-        return bool(near) and (routes.is_impaired(node.host) or loads.is_behind(node, near, EVACUATION_SECONDS))
+        seconds = EVACUATION_SECONDS if _has_failed(loads.of(node)) else BUSY_SECONDS
+        return bool(near) and (routes.is_impaired(node.host) or loads.is_behind(node, near, seconds))
 
     async def _leave_failed_nodes(self) -> None:
         """End the proxied connections that lead nowhere, and take the sessions off this host's failed or slow nodes."""
@@ -343,9 +346,7 @@ class Proxy:
             return None
         placement, own_host = self._state.placements[cluster.placement], self._links.name
         own = next((it for it in placement.all_nodes if (it.host, it.identifier) == (own_host, identifier)), None)
-
-        # A node that is only busy or waking will serve its sessions later. One that is current lacks disk space.
-        if own is None or not (load.is_stranded or load.is_current):
+        if own is None or not _has_failed(load):
             return None
 
         # Sessions move only within their region, because they would not return from another.
@@ -403,3 +404,8 @@ async def copy_bytes(
         for pump in pumps:
             pump.cancel()
         await asyncio.gather(*pumps, return_exceptions=True)  # a reset by either side is an ordinary end
+
+
+def _has_failed(load: NodeLoad) -> bool:
+    """Check whether a node that is not ready is more than busy or waking. One that is current lacks disk space."""
+    return load.is_stranded or load.is_current
