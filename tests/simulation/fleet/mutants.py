@@ -136,7 +136,7 @@ MUTANTS = {
                 "each.drain(leave)",
                 "if not order.may_move or each.transport.get_extra_info('peername'): each.drain(leave)",
             ),
-            Edit(f"{_CONTROL}.proxy:Proxy._is_replaced", "loads.is_behind(node, near, EVACUATION_SECONDS)", "False"),
+            Edit(f"{_CONTROL}.proxy:Proxy._is_replaced", "loads.is_behind(node, near, seconds)", "False"),
         ],
     ),
     # ---- faults of release 0.2.0 ----
