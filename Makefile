@@ -1,12 +1,9 @@
-# `make run` and `make test` need only Python 3.11 to 3.14, make and git, and install everything else.
-# Prefer the distribution's Python. It is built with profile-guided optimization, unlike many builds from version
-# managers, and runs up to 1.2 times as many transactions per second (docs/internals/experiments.md).
-PYTHONS := 3.14 3.13 3.12 3.11
-PYTHON ?= /usr/bin/python3 python3 $(addprefix python,$(PYTHONS))
-USABLE := import ensurepip, sys; sys.exit("%d.%d" % sys.version_info[:2] not in "$(PYTHONS)".split())
-NO_PYTHON := Boreal needs Python $(lastword $(PYTHONS)) to $(firstword $(PYTHONS)) with its venv module (python3-venv \
-	on Debian), so install one with your package manager or with "uv python install $(firstword $(PYTHONS))", and run \
-	make again
+# `make run` and `make test` need only the Python of .python-version, make and git, and install everything else.
+PYTHON_VERSION := $(shell cat .python-version)
+PYTHON ?= python$(PYTHON_VERSION) python3
+USABLE := import ensurepip, sys; sys.exit("%d.%d" % sys.version_info[:2] != "$(PYTHON_VERSION)")
+NO_PYTHON := Boreal needs Python $(PYTHON_VERSION) with its venv module, so install that with your package manager or \
+	with "uv python install $(PYTHON_VERSION)", and run make again
 first_usable = $(shell for each in $(1); do $$each -c '$(USABLE)' 2>/dev/null && echo $$each && break; done)
 VENV := .venv
 BIN := $(VENV)/bin
@@ -59,7 +56,7 @@ $(VENV)/.test-ready $(VENV)/.release-ready $(VENV)/.load-ready: $(VENV)/.%-ready
 
 # Locks the newest versions that pyproject.toml allows. `make lock UPGRADE=` changes only those that it must.
 UPGRADE := --upgrade
-RESOLVE := pip compile -q pyproject.toml --universal --python-version $(lastword $(PYTHONS)) --no-annotate
+RESOLVE := pip compile -q pyproject.toml --universal --python-version $(PYTHON_VERSION) --no-annotate
 lock: $(VENV)/.pip-ready
 	$(UV) $(RESOLVE) --all-extras --group build --group audit --generate-hashes --custom-compile-command 'make lock' \
 		$(UPGRADE) -o $(LOCK)

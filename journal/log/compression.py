@@ -9,7 +9,6 @@ The library is imported when the first record needs it.
 
 from __future__ import annotations
 
-import sys
 from functools import cache
 from types import ModuleType
 
@@ -25,10 +24,8 @@ _LEVEL = 1
 @cache
 def load_zstd() -> ModuleType:
     """Return the Zstandard library."""
-    if sys.version_info >= (3, 14):
-        from compression import zstd
-    else:
-        from backports import zstd
+    from compression import zstd
+
     return zstd
 
 

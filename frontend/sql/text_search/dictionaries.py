@@ -11,7 +11,6 @@ from collections.abc import Callable, Mapping
 from functools import cache
 from importlib import import_module
 from importlib.resources import files
-from importlib.util import find_spec
 
 from frontend.errors import SqlError, unsupported
 from frontend.sql.text_search.objects import LANGUAGES, WITH_STOP_WORDS
@@ -74,11 +73,7 @@ def _stemmer(options: Mapping[str, str]) -> Callable[[str], str]:
     if language not in (*LANGUAGES, "porter"):
         message = f'no Snowball stemmer available for language "{options["language"]}" and encoding "UTF8"'
         raise SqlError("42704", message)
-    if find_spec("Stemmer"):
-        stemmer = import_module("Stemmer").Stemmer(language, 0)  # `Analyzer` has the cache
-    else:  # The same algorithms in Python, for releases of Python for which PyStemmer has no wheel.
-        stemmer = import_module("snowballstemmer").stemmer(language)
-    stem: Callable[[str], str] = stemmer.stemWord
+    stem: Callable[[str], str] = import_module("snowballstemmer").stemmer(language).stemWord
     return stem
 
 
