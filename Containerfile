@@ -1,6 +1,6 @@
 # An image that runs one Boreal node by default. compose.yaml uses it for a fleet of three hosts.
 #
-# This file has not been run under a container engine. Its commands were run in a clean Debian 12 tree with chroot.
+# This file has not been run under a container engine.
 #
 #     docker build -f Containerfile -t boreal .          (or podman)
 #     docker run -d --name boreal -v boreal-data:/var/lib/boreal -p 127.0.0.1:5433:5433 boreal
@@ -10,14 +10,14 @@
 # There is no default password. Clients outside the container need a password and TLS, for which the node creates a
 # self-signed certificate. Settings are BOREAL_* environment variables (docs/reference/settings.md).
 
-# Debian's Python is built with profile-guided optimization. RocksDB needs libstdc++.
-FROM docker.io/library/debian:bookworm-slim AS base
+# This Python is built with profile-guided optimization. RocksDB needs libstdc++.
+FROM docker.io/library/python:3.14-slim AS base
 RUN apt-get update \
-    && apt-get install -y --no-install-recommends python3 libstdc++6 ca-certificates \
+    && apt-get install -y --no-install-recommends libstdc++6 ca-certificates \
     && rm -rf /var/lib/apt/lists/*
 
 FROM base AS build
-RUN apt-get update && apt-get install -y --no-install-recommends python3-venv git make
+RUN apt-get update && apt-get install -y --no-install-recommends git make
 COPY . /source
 # Only the references of .git are copied. With these directories, git can name the commit for `boreal --version`.
 RUN mkdir -p /source/.git/objects /source/.git/refs

@@ -17,5 +17,5 @@ def commit() -> str:
     command = ["git", f"--git-dir={root / '.git'}", "rev-parse", "--verify", "HEAD"]
     try:
         return subprocess.run(command, capture_output=True, text=True, check=True).stdout[:8]
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return "unknown"

@@ -25,7 +25,7 @@ import ssl
 from collections import deque
 from collections.abc import Callable
 from functools import cached_property, partial
-from typing import Any, Generic, TypeVar, get_args
+from typing import Any, TypeVar, get_args
 
 import msgspec
 
@@ -55,7 +55,7 @@ decode_frame = msgspec.msgpack.Decoder(list[tuple[str, int, msgspec.Raw]]).decod
 """Decodes a frame into messages: (kind or "" for a reply, request number or 0, body)."""
 
 
-class Kind(Generic[Body, Result]):
+class Kind[Body, Result]:
     """A kind of message, declared as `Kind[type of the body, type of the reply or None]("name on the wire")`."""
 
     __orig_class__: object  # `typing` sets this to the subscripted class, after `__init__`
@@ -107,7 +107,7 @@ class Channel:
         self.unanswered_probes_count = 0
         self._timer = self._loop.call_later(1, self._beat)
 
-    def send(self, kind: Kind[Body, Any], body: Body | msgspec.Raw, number: int = 0) -> None:
+    def send[Body](self, kind: Kind[Body, Any], body: Body | msgspec.Raw, number: int = 0) -> None:
         """Send a message that needs no reply. Do nothing if the channel is closed."""
         # The first message of an event loop iteration schedules the frame that all of them share.
         if not self._queued:
@@ -119,7 +119,9 @@ class Channel:
         if self._queued_bytes > _FRAME_BYTES:
             self.flush()
 
-    def request(self, kind: Kind[Body, Result], body: Body | msgspec.Raw, done: Callable[[Result | None], None]) -> int:
+    def request[Body, Result](
+        self, kind: Kind[Body, Result], body: Body | msgspec.Raw, done: Callable[[Result | None], None]
+    ) -> int:
         """Send a request and return its number for `forget`.
 
         Args:
@@ -133,7 +135,7 @@ class Channel:
             self._loop.call_soon(self._answer_open)
         return number
 
-    async def call(self, kind: Kind[Body, Result], body: Body) -> Result:
+    async def call[Body, Result](self, kind: Kind[Body, Result], body: Body) -> Result:
         """Send a request and return the reply.
 
         Raises:
@@ -304,7 +306,7 @@ class Endpoint:
         self._refusals: deque[str] = deque(maxlen=64)
         self._listening: Listening | None = None
 
-    def serve(self, kind: Kind[Body, Any], handler: Callable[[Channel, Body, Reply], None]) -> None:
+    def serve[Body](self, kind: Kind[Body, Any], handler: Callable[[Channel, Body, Reply], None]) -> None:
         """Register the handler for one kind of message. It must not block. If it raises, the channel is closed."""
         self.handlers[kind.name] = kind.decode_body, handler
 

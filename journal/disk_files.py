@@ -6,7 +6,6 @@ import errno
 import zlib
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
-from typing import TypeVar
 
 import msgspec
 
@@ -17,8 +16,6 @@ DISK_FULL = (errno.ENOSPC, errno.EDQUOT)
 UNREADABLE = (errno.EIO, errno.EBADMSG, getattr(errno, "EUCLEAN", errno.EIO))
 """The errors with which a disk or a file system reports that it has lost the data."""
 CHECKSUM_BYTES = 4
-
-Content = TypeVar("Content")
 
 
 @contextmanager
@@ -75,13 +72,13 @@ def encode_checked(value: object) -> bytes:
     return zlib.crc32(data).to_bytes(CHECKSUM_BYTES, "little") + data
 
 
-def read_checked(disk: Disk, path: str, model: type[Content]) -> Content:
+def read_checked[Content](disk: Disk, path: str, model: type[Content]) -> Content:
     """Read a file that holds the result of `encode_checked`. Raises CorruptData or OSError."""
     with reading(path):
         return decode_checked(path, read_file(disk, path), model)
 
 
-def decode_checked(path: str, content: bytes, model: type[Content]) -> Content:
+def decode_checked[Content](path: str, content: bytes, model: type[Content]) -> Content:
     """Decode the result of `encode_checked`. Raises CorruptData, whose message names `path`."""
     data = content[CHECKSUM_BYTES:]
     if content[:CHECKSUM_BYTES] != zlib.crc32(data).to_bytes(CHECKSUM_BYTES, "little"):

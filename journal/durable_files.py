@@ -7,12 +7,8 @@ import os
 import tempfile
 from collections.abc import Callable
 from pathlib import Path
-from typing import ParamSpec, TypeVar
 
 from journal import system
-
-Paths = ParamSpec("Paths")
-Loaded = TypeVar("Loaded")
 
 LOAD_ATTEMPTS_MAX = 5
 
@@ -44,7 +40,7 @@ def replace_file(path: Path, content: bytes, mode: int = 0o600) -> None:
     fsync_directory(path.parent)
 
 
-def retried_if_replaced(load: Callable[Paths, Loaded]) -> Callable[Paths, Loaded]:
+def retried_if_replaced[**Paths, Loaded](load: Callable[Paths, Loaded]) -> Callable[Paths, Loaded]:
     """Decorate a function whose positional arguments are files, so that it runs again if one is replaced meanwhile.
 
     `replace_file` is atomic only for a reader that opens the file once, and OpenSSL opens it for each item that it

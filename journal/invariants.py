@@ -20,21 +20,20 @@ from __future__ import annotations
 import functools
 from collections.abc import Callable, Generator, Iterator
 from contextlib import contextmanager
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
-Check = Generator[None, Any, None]
-_Method = TypeVar("_Method", bound=Callable[..., Any])
+Check = Generator[None, Any]
 
 _is_enabled = False
 _methods: list[tuple[type, str, _CheckedMethod]] = []
 """(class, name, method) of all methods that have a check."""
 
 
-def checked_by(check: Callable[..., Check]) -> Callable[[_Method], _Method]:
+def checked_by[Method: Callable[..., Any]](check: Callable[..., Check]) -> Callable[[Method], Method]:
     """Attach a check to a plain method: not a coroutine, a generator or a property. The check must change nothing."""
 
-    def decorate(method: _Method) -> _Method:
-        return cast(_Method, _CheckedMethod(method, check))
+    def decorate(method: Method) -> Method:
+        return cast(Method, _CheckedMethod(method, check))
 
     return decorate
 

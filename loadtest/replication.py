@@ -140,7 +140,7 @@ class Consumer:
         while not self._ended:
             try:
                 count, lsn = self._client.receive(self.lags_us)
-            except (OSError, ReplicationError):
+            except OSError, ReplicationError:
                 if self._ended:
                     return
                 raise

@@ -36,9 +36,7 @@ def erased_us(view: StorageView) -> int:
     return int.from_bytes(view.written_database().get(ERASED_KEY) or b"")
 
 
-async def erase_view(
-    view: StorageView, before_us: int, oldest_snapshot: Callable[[], int]
-) -> AsyncGenerator[str, None]:
+async def erase_view(view: StorageView, before_us: int, oldest_snapshot: Callable[[], int]) -> AsyncGenerator[str]:
     """Erase the history before a timestamp (µs). The view must have all earlier events.
 
     The generator yields what it is waiting for, and the caller should then pause. It ends early if the view is closed.

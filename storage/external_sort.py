@@ -22,7 +22,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from itertools import accumulate, chain
 from operator import itemgetter, lt
-from typing import IO, Any, Generic, TypeVar
+from typing import IO, Any
 
 import msgspec
 
@@ -37,7 +37,6 @@ RUNS_MAX = 256
 SORTED_BYTES_MAX = 64 << 20
 """Maximum size of the items in memory."""
 
-Item = TypeVar("Item")
 Block = tuple[bytes, bytes | int]
 """(first key, encoded items in key order or their number in the file)"""
 
@@ -103,7 +102,7 @@ class SpillableList:
             self._file.close()
 
 
-class ExternalSort(Generic[Item]):
+class ExternalSort[Item]:
     """Sorts items by keys that are bytes. Methods raise OSError if access to the file fails.
 
     Args:
@@ -130,7 +129,7 @@ class ExternalSort(Generic[Item]):
         self.memory_bytes += size_bytes
         if self.is_ascending:
             keys: list[Any] = items if self._key is None else [*map(self._key, items)]
-            if all(map(lt, [self._greatest, *keys], keys)):
+            if all(map(lt, [self._greatest, *keys], keys, strict=False)):
                 self._greatest = keys[-1]
                 self._runs = self._runs or [deque()]
                 self._runs[0].append((keys[0], _encode(items)))
@@ -198,7 +197,7 @@ class ExternalSort(Generic[Item]):
         yield from slices(pool, RUN_LENGTH)
 
 
-def slices(items: list[Item], length: int) -> list[list[Item]]:
+def slices[Item](items: list[Item], length: int) -> list[list[Item]]:
     """Divide a list into lists of `length` items, of which the last may be shorter."""
     return [items[start : start + length] for start in range(0, len(items), length)]
 

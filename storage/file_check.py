@@ -63,7 +63,7 @@ def stored_frontier(path: Path) -> Frontier:
     return msgspec.msgpack.decode(stored, type=Frontier) if stored else Frontier(0, 0)
 
 
-def check_files(path: Path, may_open: Callable[[], bool] = lambda: True) -> Generator[None, None, None]:
+def check_files(path: Path, may_open: Callable[[], bool] = lambda: True) -> Generator[None]:
     """Read all files of the database at `path`, and yield about every millisecond.
 
     Args:

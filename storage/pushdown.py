@@ -142,7 +142,9 @@ def _test(pushdown: Pushdown, condition: Condition) -> Test:
     if condition.parts:
         parts = [_test(pushdown, part) for part in condition.parts]
         combine = operator.and_ if condition.operator == "and" else operator.or_
-        return lambda columns: reduce(lambda left, right: map(combine, left, right), [part(columns) for part in parts])
+        return lambda columns: reduce(
+            lambda left, right: map(combine, left, right, strict=False), [part(columns) for part in parts]
+        )
 
     at, name, order = pushdown.places.index(condition.place), condition.operator, condition.order
     if name in ("null", "not null"):

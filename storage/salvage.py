@@ -150,7 +150,7 @@ def make_consistent(path: Path) -> set[int]:
 def _is_whole(view: StorageView, key: bytes, value: bytes) -> bool:
     try:
         view.store.whole(key, value, view.snapshot)
-    except (NodeFatal, StatementFailed):
+    except NodeFatal, StatementFailed:
         return False
     return True
 

@@ -23,13 +23,11 @@ import threading
 from collections.abc import Callable, Collection
 from contextvars import copy_context
 from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from greenlet import getcurrent, greenlet
 
 from journal.errors import StatementFailed
-
-Result = TypeVar("Result")
 
 LOOP_BYTES_MAX = 64 << 10
 """An upper bound on the event loop's C stack use. libuv uses 15 KB while polling for events."""
@@ -307,7 +305,7 @@ class Job:
             self._done(*outcome)
 
 
-def start(function: Callable[[], Result], done: Callable[[Result | None, BaseException | None], object]) -> Job:
+def start[Result](function: Callable[[], Result], done: Callable[[Result | None, BaseException | None], object]) -> Job:
     """Run `function` now, on a greenlet on which its reads may wait, and then call `done(result, error)`.
 
     If the function does not wait, `done` is called before this returns. It is never called on that greenlet.
@@ -317,7 +315,7 @@ def start(function: Callable[[], Result], done: Callable[[Result | None, BaseExc
     return job
 
 
-async def call(function: Callable[..., Result], *arguments: Any) -> Result:
+async def call[Result](function: Callable[..., Result], *arguments: Any) -> Result:
     """Return `function(*arguments)`, whose reads may wait. The coroutine is suspended only if one does."""
     future: asyncio.Future[Result] = asyncio.get_running_loop().create_future()
 

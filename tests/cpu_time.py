@@ -32,7 +32,7 @@ def pytest_collection_finish() -> None:
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_teardown(item: pytest.Item, nextitem: pytest.Item | None) -> Generator[None, None, None]:
+def pytest_runtest_teardown(item: pytest.Item, nextitem: pytest.Item | None) -> Generator[None]:
     yield
     if item.config.option.cpu_times and (nextitem is None or nextitem.path != item.path):
         item.user_properties.append(("cpu_seconds", _new_seconds()))  # The report carries it to the summary.

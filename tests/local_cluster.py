@@ -152,7 +152,7 @@ class LocalCluster:
         """Open the existing cluster in `directory`. Raise ClusterError if there is none."""
         try:
             state = msgspec.json.decode((directory / _STATE).read_bytes(), type=ClusterState)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             raise ClusterError(f"there is no local cluster in {directory}") from None
         return cls(directory, state)
 
@@ -421,7 +421,7 @@ class LocalCluster:
             while self.leader() is None or node.name in self._removed():
                 try:
                     self.send_admin_request(MemberOrder("add", node.name, HOST, node.peer_port))
-                except (ClusterError, ControlError):  # for example, the leadership is moving away from the witness
+                except ClusterError, ControlError:  # for example, the leadership is moving away from the witness
                     if time.monotonic() > deadline:
                         raise
                     time.sleep(0.1)
@@ -593,7 +593,7 @@ class LocalCluster:
         """Return the status reported by a node, or None if it does not respond."""
         try:
             return fetch_status(self.node(name).url, seconds_max=seconds_max)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None  # the node is down, paused or still starting
 
     def leader(self) -> str | None:

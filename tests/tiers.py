@@ -8,11 +8,8 @@ from __future__ import annotations
 import os
 import zlib
 from collections.abc import Sequence
-from typing import TypeVar
 
 import pytest
-
-Case = TypeVar("Case")
 
 SEED = int(os.environ.get("TEST_SEED") or 0)
 FUZZ = bool(SEED)
@@ -36,7 +33,7 @@ def salted(seed: str) -> str:
     return f"{seed} {SEED}" if FUZZ else seed
 
 
-def share(cases: Sequence[Case], one_in: int) -> Sequence[Case]:
+def share[Case](cases: Sequence[Case], one_in: int) -> Sequence[Case]:
     """Return all cases when fuzzing, and otherwise one in `one_in`."""
     return cases if FUZZ else cases[::one_in]
 

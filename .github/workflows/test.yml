@@ -16,9 +16,6 @@ concurrency:
   group: ${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
-env:
-  PYTHON: python  # the one from setup-python; the Makefile would prefer /usr/bin/python3
-
 jobs:
   linux:
     runs-on: ubuntu-24.04
@@ -26,7 +23,6 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.14"]
         target: [test, test-rest]
     steps:
       - uses: actions/checkout@v5
@@ -34,21 +30,17 @@ jobs:
           fetch-depth: 0  # the upgrade tests run earlier commits
       - uses: actions/setup-python@v6
         with:
-          python-version: ${{ matrix.python }}
+          python-version-file: .python-version
       - run: make ${{ matrix.target }}
 
   audit:
     runs-on: ubuntu-24.04
     timeout-minutes: 15
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.11", "3.14"]  # some dependencies are only for one of them
     steps:
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6
         with:
-          python-version: ${{ matrix.python }}
+          python-version-file: .python-version
       - run: make audit
 
   macos:
@@ -58,7 +50,7 @@ jobs:
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.14"
+          python-version-file: .python-version
       - run: make .venv/.run-ready
       - name: Start a node, write and read
         timeout-minutes: 3
@@ -93,7 +85,7 @@ jobs:
           fetch-depth: 0
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - run: make pytest TESTS="-m release tests/cluster/test_upgrades.py"
       - run: make fuzz MINUTES=60
       - if: failure()

@@ -25,7 +25,7 @@ import uuid
 from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import Executor, ThreadPoolExecutor
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple, Protocol, TypeVar, TypeVarTuple
+from typing import TYPE_CHECKING, NamedTuple, Protocol, TypeVarTuple
 
 from journal import system
 
@@ -39,7 +39,6 @@ if TYPE_CHECKING:
 
 OUTPUT_BYTES_MAX = 64 << 10
 
-Result = TypeVar("Result")
 Arguments = TypeVarTuple("Arguments")
 
 
@@ -355,7 +354,9 @@ def thread_pool(count_max: int) -> Executor:
     return current.thread_pool(count_max)
 
 
-def in_thread(pool: Executor, work: Callable[[*Arguments], Result], *arguments: *Arguments) -> asyncio.Future[Result]:
+def in_thread[*Arguments, Result](
+    pool: Executor, work: Callable[[*Arguments], Result], *arguments: *Arguments
+) -> asyncio.Future[Result]:
     """Start a call in a pool. It goes through the event loop, which a simulation replaces."""
     return asyncio.get_running_loop().run_in_executor(pool, work, *arguments)
 

@@ -27,7 +27,7 @@ class Facts(msgspec.Struct, frozen=True):
     """Facts about a host, gathered by `deploy.hosts.probe.gather_facts`.
 
     Attributes:
-        interpreters: Python versions in /usr/bin, such as 3.11.
+        interpreters: Python versions in /usr/bin, such as 3.14.
         synchronization_ms: Median fsync latency for a small write.
         time: The host's clock, in seconds since the Unix epoch.
         is_active: Whether the service is running.

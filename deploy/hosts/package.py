@@ -2,9 +2,9 @@
 
     boreal-0.1.0-1a2b3c4d.tar.gz
       package.json                            metadata
-      lib/python3.11/site-packages/…          Boreal and its dependencies
+      lib/python3.14/site-packages/…          Boreal and its dependencies
       systemd → …/deploy/hosts/systemd        the units
-      bin/python3 → /usr/bin/python3.11       the host's interpreter
+      bin/python3 → /usr/bin/python3.14       the host's interpreter
       bin/boreal                              the command
       bin/activate                            makes this the active release
 
@@ -95,7 +95,7 @@ class Package(msgspec.Struct, frozen=True):
 
     Attributes:
         name: VERSION-DIGEST.
-        python: Python version required in the host's /usr/bin, such as 3.11.
+        python: Python version required in the host's /usr/bin, such as 3.14.
         machine: CPU architecture, such as x86_64.
         libc: Oldest glibc version that supports everything in the package.
         protocol: Its `PROTOCOL_VERSION`, or 0 if the package does not state it.
@@ -139,7 +139,8 @@ def build(directory: Path, further: Collection[str] = ()) -> Path:
             (tree / "bin" / command).write_text(text)
             (tree / "bin" / command).chmod(0o755)
         (tree / "systemd").symlink_to(f"{_PACKAGES}/deploy/hosts/systemd")
-        (tree / "pyvenv.cfg").write_text("home = /usr/bin\ninclude-system-site-packages = false\n")
+        # Without `home`, the interpreter finds its standard library by following the links to itself.
+        (tree / "pyvenv.cfg").write_text("include-system-site-packages = false\n")
         about = Package(name, VERSION, _PYTHON, platform.machine(), _libc(libraries), PROTOCOL_VERSION)
         (tree / ABOUT).write_bytes(msgspec.json.encode(about))
         partial = Path(temporary) / tarball.name

@@ -13,11 +13,9 @@ import subprocess
 from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from journal.errors import BorealError
-
-Answer = TypeVar("Answer")
 
 UNIT = "boreal-serve"
 COMMAND_SECONDS_MAX = 600.0
@@ -114,7 +112,7 @@ class Remotes:
     def __init__(self, destinations: Mapping[str, str], sockets: Path) -> None:
         self.remotes = {name: Remote(name, destination, sockets) for name, destination in destinations.items()}
 
-    def each(self, work: Callable[[Remote], Answer], names: Iterable[str] | None = None) -> dict[str, Answer]:
+    def each[Answer](self, work: Callable[[Remote], Answer], names: Iterable[str] | None = None) -> dict[str, Answer]:
         """Run `work` concurrently on all hosts, or on the named ones, and return the results by name.
 
         The first error is raised after all hosts have finished.

@@ -14,7 +14,7 @@ import re
 import tomllib
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Annotated, Any, Literal, TypeVar
+from typing import Annotated, Any, Literal
 
 import msgspec
 from msgspec import Meta
@@ -48,7 +48,6 @@ NodeName = Annotated[str, Meta(pattern=r"^[A-Za-z0-9]([A-Za-z0-9.-]{0,61}[A-Za-z
 """A node name must be usable as a DNS name in a certificate."""
 HostName = Annotated[str, Meta(pattern=r"^[a-z0-9-]{1,63}(\.[a-z0-9-]{1,63})*$", max_length=253)]
 ClusterArn = Annotated[str, Meta(pattern=r"^arn:aws:dsql:[a-z0-9-]{1,63}:[0-9]{12}:cluster/[a-z0-9]{1,63}$")]
-Settings = TypeVar("Settings", bound=msgspec.Struct)
 _COMMAND_LINE = "command line"
 
 
@@ -631,7 +630,7 @@ def load(
     return config
 
 
-def load_settings(
+def load_settings[Settings: msgspec.Struct](
     model: type[Settings],
     file: Path | None,
     environment: Mapping[str, str],
@@ -654,7 +653,9 @@ def load_settings(
     return msgspec.convert(_check(model, values, flags_source), model)
 
 
-def _check(model: type[Settings], values: dict[str, Any], source: str, *, strict: bool = True) -> dict[str, Any]:
+def _check[Settings: msgspec.Struct](
+    model: type[Settings], values: dict[str, Any], source: str, *, strict: bool = True
+) -> dict[str, Any]:
     """Validate some of the settings and return their converted values. Errors name `source`."""
     for key in values:
         if key not in model.__struct_fields__:

@@ -14,13 +14,10 @@ import socket
 import stat
 from collections.abc import Iterator
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
 from journal import system
-
-Result = TypeVar("Result")
 
 USER_IDS = range(0x7800_0000, 0x7FFE_0000)
 """The user and group IDs of accounts. They are above those that useradd, SSSD and systemd assign by default."""
@@ -124,7 +121,7 @@ def calling(
         yield reply.result
 
 
-def call(result: type[Result], operation: str, *arguments: object) -> Result:
+def call[Result](result: type[Result], operation: str, *arguments: object) -> Result:
     """Call the broker and return its result. Raise Refusal, or another OSError."""
     with calling(operation, *arguments) as encoded:
         return msgspec.json.decode(encoded, type=result)

@@ -33,7 +33,7 @@ def _read() -> _Faults:
         return _Faults()
     try:
         return msgspec.json.decode(Path(os.environ[VARIABLE]).read_bytes(), type=_Faults)
-    except (OSError, msgspec.MsgspecError):  # The host's `Faults` logs this.
+    except OSError, msgspec.MsgspecError:  # The host's `Faults` logs this.
         return _Faults()
 
 

@@ -106,7 +106,7 @@ class SqlConnection:
             with _without_variables():  # libpq reads PGTZ and PGDATESTYLE when it sends the start-up message
                 progress = self.pgconn.connect_poll()
 
-    def _receive_notices(self) -> Generator[None, PGresult, None]:
+    def _receive_notices(self) -> Generator[None, PGresult]:
         """Pass notices to `on_notice`, and keep any exception, because psycopg discards those of its callbacks.
 
         This is a generator so that it is entered within `try`. A function would get a pending Ctrl-C before that.

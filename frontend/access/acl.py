@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 from functools import lru_cache, partial
-from typing import Literal, NamedTuple, TypeVar
+from typing import Literal, NamedTuple
 
 import msgspec
 
@@ -67,7 +67,6 @@ _PUBLIC_PRIVILEGES: dict[AclKind, str] = {"database": "Tc", "function": "X", "ty
 _PRIVILEGE_ORDER = "arwdDxtXUCTcH"
 
 Acl = tuple[AclEntry, ...]
-Owned = TypeVar("Owned", bound=CatalogObject)
 
 
 class Access(NamedTuple):
@@ -208,7 +207,7 @@ def with_owner(acl: Acl | None, old: int, new: int) -> Acl | None:
     )
 
 
-def owned_by(item: Owned, owner: int) -> Owned:
+def owned_by[Owned: CatalogObject](item: Owned, owner: int) -> Owned:
     """Return a copy of `item` with a new owner, who also replaces the old owner in its ACL and those of its columns."""
     changed = partial(with_owner, old=item.owner, new=owner)
     changes: dict[str, object] = {"owner": owner, "acl": changed(item.acl)}

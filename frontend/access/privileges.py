@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from functools import cache
-from typing import Literal, Protocol, TypeVar
+from typing import Literal, Protocol
 
 from frontend.access import memberships
 from frontend.access.acl import (
@@ -156,8 +156,6 @@ def restricted_functions(catalog: Catalog) -> frozenset[int]:
 
 # ── principals ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
-Item = TypeVar("Item", bound=CatalogObject)
-
 
 class Principal:
     """A role whose privileges are checked against one version of the catalog.
@@ -209,7 +207,7 @@ class Principal:
             found |= options(letters)
         return frozenset(found)
 
-    def _own_record(self, item: Item) -> Item:
+    def _own_record[Item: CatalogObject](self, item: Item) -> Item:
         """Return the object as `catalog` has it, so that a caller with an old snapshot cannot apply an old ACL."""
         found = self.catalog.objects.get(item.oid)
         return found if isinstance(found, type(item)) else item

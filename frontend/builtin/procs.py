@@ -20,7 +20,7 @@ from collections.abc import Iterator
 from functools import cache
 from importlib.resources import files
 from itertools import chain
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -28,8 +28,6 @@ from frontend.builtin.extensions import EXTENSIONS, ExtensionFunction
 from frontend.builtin.newer_functions import LATER_FUNCTIONS
 from storage.catalog.objects import FIRST_USER_OID
 from storage.catalog.type_oids import array_of
-
-Row = TypeVar("Row")
 
 ROUTINE_PREFIX = "routine."
 
@@ -138,12 +136,12 @@ class Cast(msgspec.Struct, frozen=True, array_like=True, gc=False):
     method: str
 
 
-class _Table(msgspec.Struct, Generic[Row]):
+class _Table[Row](msgspec.Struct):
     columns: list[str]
     rows: list[Row]
 
 
-def _rows(file: str, kind: type[Row]) -> list[Row]:
+def _rows[Row](file: str, kind: type[Row]) -> list[Row]:
     data = files("frontend.builtin").joinpath(file).read_bytes()
     return msgspec.json.decode(data, type=_Table[kind]).rows  # type: ignore[valid-type]
 

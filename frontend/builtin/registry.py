@@ -78,7 +78,6 @@ COLLATION_KEY = "collation_key(anyelement)"
 COLLATION_KEYS = f"{COLLATION_KEY} of each element"
 
 Implementation = TypeVar("Implementation")
-Function = TypeVar("Function", bound=Callable[..., Any])
 
 
 @dataclass(frozen=True, slots=True)
@@ -243,7 +242,7 @@ def with_types(
     return partial(call, result_type=result_type) if implementation.typed == "result" else call
 
 
-def scalar(
+def scalar[Function: Callable[..., Any]](
     *signatures: str,
     inline: str | None = None,
     names: Mapping[str, object] | None = None,
@@ -291,7 +290,7 @@ def unchanged(value: Any) -> Any:
     return value
 
 
-def aggregate(
+def aggregate[Function: Callable[..., Any]](
     *signatures: str,
     skips_null: bool = True,
     inline: tuple[str, str, str] | None = None,
@@ -332,7 +331,7 @@ def window(*signatures: str) -> Callable[[WindowFunction], WindowFunction]:
     return register
 
 
-def set_returning(
+def set_returning[Function: Callable[..., Any]](
     *signatures: str, context: bool = False, typed: bool = False, columns: bool = False, blocking: bool = False
 ) -> Callable[[Function], Function]:
     """Register a generator as the set-returning function of each signature, e.g. "generate_series(int4,int4)".

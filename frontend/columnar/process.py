@@ -208,13 +208,13 @@ class Server:
                 answer = _run(query, running.cursor)
                 # A table may have been replaced or compacted before DuckDB began to read it.
                 answer = self._refusal(query, tables) or answer
-        except (duckdb.OutOfRangeException, duckdb.ConversionException):
+        except duckdb.OutOfRangeException, duckdb.ConversionException:
             answer = Answer(failure="overflow")
         except duckdb.InterruptException:
             answer = Answer(failure="time")
-        except (duckdb.OutOfMemoryException, MemoryError):
+        except duckdb.OutOfMemoryException, MemoryError:
             answer = Answer(failure="memory")
-        except (duckdb.FatalException, duckdb.InternalException):
+        except duckdb.FatalException, duckdb.InternalException:
             os._exit(1)  # DuckDB refuses all further work.
         except Exception:  # The row engine raises PostgreSQL's error, if there is one.
             answer = Answer(failure="error")

@@ -187,7 +187,7 @@ class _Splitter:
 def _computed(compute: _Compute, state: ExecutionState) -> tuple[Any, ...] | None:
     try:
         return compute(state)
-    except (SqlError, ValueTooLarge):  # Only the row engine knows whether the statement needs the value.
+    except SqlError, ValueTooLarge:  # Only the row engine knows whether the statement needs the value.
         return None
 
 

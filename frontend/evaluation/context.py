@@ -9,7 +9,7 @@ implements the interface; tests use a small fake. A function that needs no conte
 from __future__ import annotations
 
 from contextlib import closing
-from typing import TYPE_CHECKING, Protocol, TypeVar, cast
+from typing import TYPE_CHECKING, Protocol, cast
 
 from frontend.access.privileges import Principal
 from frontend.errors import SqlError
@@ -25,9 +25,6 @@ if TYPE_CHECKING:
     from frontend.evaluation.trigger_data import TriggerData
     from storage.catalog.catalog import Catalog
     from storage.catalog.objects import Sequence as SequenceRecord
-
-Step = TypeVar("Step")
-Result = TypeVar("Result")
 
 
 class SequenceFunctions(Protocol):
@@ -298,7 +295,7 @@ def output_context(context: Context, catalog: Catalog) -> Context:
     return cast("Context", _WithCatalog(context, catalog))
 
 
-def steps_as(
+def steps_as[Step, Result](
     context: Context, role: int, steps: Generator[Step, None, Result], *, restricted: bool = False
 ) -> Generator[Step, None, Result]:
     """Run a generator as `role`. The role is not held across yields, where an interruption may abandon a generator."""

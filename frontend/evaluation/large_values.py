@@ -35,14 +35,11 @@ from collections.abc import Callable, Iterator, MappingView, Sequence
 from decimal import Decimal
 from functools import lru_cache, partial
 from types import FrameType
-from typing import Any, Protocol, TypeVar, cast
+from typing import Any, Protocol, cast
 
 from frontend.errors import SqlError
 from frontend.evaluation.safepoints import ROUTINE_STEPS, WITH_FALLBACK
 from storage.encoding.arrays import ShiftedArray
-
-Result = TypeVar("Result")
-Function = TypeVar("Function", bound=Callable[..., Any])
 
 Cost = Callable[[Sequence[int]], int]
 """A function from the sizes of a call's arguments to its cost, both in bytes."""
@@ -147,7 +144,7 @@ def joined(separator: str, parts: Sequence[str]) -> str:
     return separator.join(parts)
 
 
-def call_costly(cost_bytes: int, function: Callable[..., Result], *arguments: Any) -> Result:
+def call_costly[Result](cost_bytes: int, function: Callable[..., Result], *arguments: Any) -> Result:
     """Return `function(*arguments)`, from a process that can be killed if it would stall the event loop.
 
     The function must not change anything but the session's settings and random numbers. Its result must be picklable.
@@ -173,7 +170,7 @@ def call_costly(cost_bytes: int, function: Callable[..., Result], *arguments: An
     return function(*arguments)
 
 
-def guarded(function: Callable[..., Result], cost: Cost) -> Callable[..., Result]:
+def guarded[Result](function: Callable[..., Result], cost: Cost) -> Callable[..., Result]:
     """Return a function that calls `function` through `call_costly`, and raises 54000 for arguments above 1 GB."""
 
     def call(*arguments: Any) -> Result:
@@ -190,7 +187,7 @@ def guarded(function: Callable[..., Result], cost: Cost) -> Callable[..., Result
     return call
 
 
-def guarded_conversion(function: Callable[..., Result]) -> Callable[..., Result]:
+def guarded_conversion[Result](function: Callable[..., Result]) -> Callable[..., Result]:
     """Return a faster equivalent of `guarded` for a function that is linear in its first argument."""
 
     def call(value: Any, *rest: Any) -> Result:
@@ -201,7 +198,7 @@ def guarded_conversion(function: Callable[..., Result]) -> Callable[..., Result]
     return call
 
 
-def text_cache(entries_max: int) -> Callable[[Function], Function]:
+def text_cache[Function: Callable[..., Any]](entries_max: int) -> Callable[[Function], Function]:
     """Return an `lru_cache` decorator for a function whose first argument is a client's text, such as a pattern.
 
     The cache is emptied whenever texts of `_CACHED_BYTES_MAX` have been added. A hit takes no extra time.

@@ -531,7 +531,7 @@ class SystemInformation(Protocol):
     def jobs(self) -> Iterable[JobRow]:
         """Return the running and recently finished index builds and constraint validations of all nodes."""
 
-    def wait_for_job(self, job_id: str) -> Generator[float, None, None]:
+    def wait_for_job(self, job_id: str) -> Generator[float]:
         """Wait for a job to complete, yielding seconds to wait. Raise the job's error if it failed."""
 
     def ranges(self) -> Overview:

@@ -176,7 +176,7 @@ def basic_credentials(request: web.Request) -> tuple[str, str | None]:
         if scheme.lower() != "basic":
             raise ValueError
         name, colon, password = base64.b64decode(encoded.strip(), validate=True).decode().partition(":")
-    except (binascii.Error, ValueError):  # UnicodeDecodeError is a ValueError
+    except binascii.Error, ValueError:  # UnicodeDecodeError is a ValueError
         raise HttpError("28P01", "the Authorization header is not valid HTTP Basic authentication") from None
     if not colon or not name or "\0" in name:
         raise HttpError("28P01", "the Authorization header contains no role name")

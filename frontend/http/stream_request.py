@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime, timedelta
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from frontend.http.errors import HttpError
 from frontend.stream.changes import TableName
@@ -39,9 +39,6 @@ PARAMETERS = {
     "format": "transaction, debezium or dsql",
     "heartbeat": "seconds between heartbeats",
 }
-
-
-Choice = TypeVar("Choice")
 
 
 class StreamRequest(NamedTuple):
@@ -99,7 +96,7 @@ def _invalid(message: str, hint: str | None = None) -> HttpError:
     return HttpError("22023", message, hint)
 
 
-def _choice(name: str, given: str, choices: Mapping[str, Choice]) -> Choice:
+def _choice[Choice](name: str, given: str, choices: Mapping[str, Choice]) -> Choice:
     if given not in choices:
         raise _invalid(f'invalid value for {name}: "{given}"', f"Valid values are {', '.join(choices)}.")
     return choices[given]

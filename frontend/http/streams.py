@@ -317,7 +317,7 @@ class Stream:
                 parts = await self._change_reader.next(
                     min(PRIVILEGE_CHECK_SECONDS, max(0.0, self._heartbeat_due - now()))
                 )
-            except (IndexError, HistoryRemoved):
+            except IndexError, HistoryRemoved:
                 raise await waiting.call(not_retained, self._tail) from None
             if parts:
                 await self._send_parts(parts)

@@ -273,7 +273,7 @@ class WebhookSender:
                 failure = f"{response.status} {response.reason}"
         except TimeoutError:
             return f"no response within {POST_SECONDS_MAX:g} s"
-        except (aiohttp.ClientResponseError, aiohttp.ServerDisconnectedError):  # These quote what the server has sent.
+        except aiohttp.ClientResponseError, aiohttp.ServerDisconnectedError:  # These quote what the server has sent.
             return "no valid HTTP response"
         except (aiohttp.ClientError, OSError, ValueError) as error:
             failure = str(error) or type(error).__name__

@@ -352,7 +352,7 @@ class LockTable:
     def confirm(self, transaction: LockOwner) -> None:
         """Raise `LockConflict` unless the transaction has all locks that it requested, as it has on a single node."""
 
-    def confirming(self, transaction: LockOwner, wake: Callable[[], object]) -> Generator[None, None, None]:
+    def confirming(self, transaction: LockOwner, wake: Callable[[], object]) -> Generator[None]:
         """Do what `confirm` does without a task: yield whenever the caller must wait until `wake` is called."""
         yield from ()
 

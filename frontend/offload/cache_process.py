@@ -14,7 +14,7 @@ from contextlib import suppress
 from functools import partial
 from itertools import count
 from time import monotonic
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar
 
 if TYPE_CHECKING:
     from frontend.offload.child_process import ChildProcess
@@ -27,12 +27,8 @@ RETRY_SECONDS = 600.0
 RESTART_SECONDS = 60.0
 """How long the process is not started again after it has died."""
 
-Request = TypeVar("Request")
-Reply = TypeVar("Reply")
-Result = TypeVar("Result")
 
-
-class CacheProcess(ABC, Generic[Request, Reply]):
+class CacheProcess[Request, Reply](ABC):
     """Starts, feeds and stops the process. A subclass decides what to load, and keeps the backlogs of changes.
 
     Args:
@@ -131,7 +127,7 @@ class CacheProcess(ABC, Generic[Request, Reply]):
             else:
                 self._received(reply)
 
-    def _spawn(self, work: Coroutine[Any, Any, Result]) -> asyncio.Task[Result]:
+    def _spawn[Result](self, work: Coroutine[Any, Any, Result]) -> asyncio.Task[Result]:
         """Start a task that is canceled when the process is stopped."""
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)

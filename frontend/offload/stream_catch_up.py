@@ -162,7 +162,7 @@ def _send(
                 yield TICK
             if position > last:
                 break
-    except (IndexError, HistoryRemoved, DamagedHistory, waiting.ReadFailed):
+    except IndexError, HistoryRemoved, DamagedHistory, waiting.ReadFailed:
         pass  # The node will hit the same error and can report it.
     if out:
         job.send(b"".join(out))

@@ -34,7 +34,7 @@ from collections import deque
 from collections.abc import Callable, Generator
 from math import inf
 from time import perf_counter, thread_time
-from typing import TYPE_CHECKING, Any, Final, TypeGuard, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeGuard
 
 from greenlet import getcurrent
 
@@ -68,9 +68,8 @@ PARK: Final = _Named("PARK")
 WRITABLE: Final = _Named("WRITABLE")
 COPY_WAIT: Final = _Named("COPY_WAIT")
 
-Result = TypeVar("Result")
 Signal = _Named | float
-Task = Generator[Signal, None, None]
+Task = Generator[Signal]
 
 
 def is_sleep(signal: object) -> TypeGuard[float]:
@@ -293,7 +292,7 @@ class TaskRunner:
         if task is not None:
             task.close()
 
-    def in_node(self, steps: Generator[float, None, Result]) -> Generator[float, None, Result]:
+    def in_node[Result](self, steps: Generator[float, None, Result]) -> Generator[float, None, Result]:
         """Run `steps`, which wait for the node (for example, for a verdict), and prevent offloading meanwhile.
 
         A counter is needed because a suspended generator's frames are not on the stack, where the watchdog would see
@@ -413,7 +412,7 @@ class TaskRunner:
             self.preempt()
         return True
 
-    def run_here(self, steps: Generator[Any, None, Result]) -> Result:
+    def run_here[Result](self, steps: Generator[Any, None, Result]) -> Result:
         """Run a generator of signals to its end, from any call depth inside the task, and return its result."""
         thrown: BaseException | None = None
         try:
@@ -568,7 +567,7 @@ class Wakeup:
         if self._is_waiting:
             self._tasks.wake()
 
-    def sleep(self, seconds: float) -> Generator[float, None, None]:
+    def sleep(self, seconds: float) -> Generator[float]:
         """Wait until this object is called, or for at most `seconds`."""
         self._is_waiting = True
         try:
@@ -577,7 +576,7 @@ class Wakeup:
             self._is_waiting = False
 
 
-def until_done(tasks: TaskRunner, future: asyncio.Future[Any]) -> Generator[float, None, None]:
+def until_done(tasks: TaskRunner, future: asyncio.Future[Any]) -> Generator[float]:
     """Make a task wait until a future is done. If the task ends first, cancel the future."""
     future.add_done_callback(wakeup := Wakeup(tasks))
     try:

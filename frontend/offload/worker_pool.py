@@ -143,7 +143,7 @@ class WorkerPool:
         full = self._full(self._queue.values())
         return next((tasks for tasks, role in self._queue.items() if role not in full), None)
 
-    def admission(self, tasks: TaskRunner, role: int) -> Generator[Signal, None, None]:
+    def admission(self, tasks: TaskRunner, role: int) -> Generator[Signal]:
         """Wait until a worker may be forked for a role (OID)."""
         self._queue[tasks] = role
         try:
@@ -459,7 +459,7 @@ class Worker:
                 transaction.reads.add_range(*ALL_TABLES)  # The worker has not reported what it read.
             self.end()
 
-    def _take_upgrades(self, upgrades: list[tuple[LockKey, int]]) -> Generator[Signal, None, None]:
+    def _take_upgrades(self, upgrades: list[tuple[LockKey, int]]) -> Generator[Signal]:
         """Raise `MustRetry` if another transaction's lock conflicts with one of these. The retry waits, or skips it."""
         transaction = self._session.block.transaction
         if transaction is None or transaction.lock_manager is None or transaction.results_sent:
@@ -497,7 +497,7 @@ class Worker:
         if self._open:
             self._session.tasks.wake()
 
-    def _answer(self, verb: str, arguments: tuple[Any, ...]) -> Generator[Signal, None, None]:
+    def _answer(self, verb: str, arguments: tuple[Any, ...]) -> Generator[Signal]:
         """Execute a worker's request for an operation that only the node can perform, and send the response."""
         answer: tuple[bool, Any]
         if verb == "sleep":

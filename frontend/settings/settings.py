@@ -145,7 +145,7 @@ def _number(value: str, definition: Definition, *, has_octal: bool = True) -> fl
         base = 0  # The number is decimal, and may have a fraction or an exponent.
     try:
         amount = float(int(number, base) if base else number) * (units[suffix] if suffix else 1)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise _invalid(definition, value) from None
     if not math.isfinite(amount):
         raise _invalid(definition, value)

@@ -173,7 +173,7 @@ async def ask_needed_us(call: Callable[[Kind[bool, int], bool], Awaitable[int]])
     """
     try:
         return await call(_NEEDED, True)
-    except (OSError, BorealError):
+    except OSError, BorealError:
         return 0
 
 

@@ -188,7 +188,7 @@ def resolve_conflict_key(
     try:
         stored = _written_row(key, index_id, table, writes) if store.is_remote else None
         stored = stored or _stored_row(key, index_id, table, store, snapshot, began)
-    except (ReadFailed, WouldBlock):  # The conflict is reported even if its row cannot be read now.
+    except ReadFailed, WouldBlock:  # The conflict is reported even if its row cannot be read now.
         stored = None
     if not stored or not columns or not all(columns):
         return ConflictKey(table, columns, None)

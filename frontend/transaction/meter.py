@@ -97,7 +97,7 @@ class Meter:
         ends = self.read_at_ends
         if len(ends) > 1:
             self.transactions += len(ends) - 1
-            for size, count in Counter(map(sub, ends[1:], ends)).items():
+            for size, count in Counter(map(sub, ends[1:], ends, strict=False)).items():
                 self.read_padding += (READ_BYTES_MIN - size) * count if 0 < size < READ_BYTES_MIN else 0
             del ends[:-1]
 
@@ -237,7 +237,7 @@ class KnownRange:
         if not self.pairs:
             return ()
         keys = [rows_at + suffix for _, suffix in self.pairs]
-        return zip(keys, map(self._meter.count_lookup, keys, look_up(keys, ahead)), strict=True)
+        return zip(keys, map(self._meter.count_lookup, keys, look_up(keys, ahead), strict=False), strict=True)
 
 
 class MeteredMatches:

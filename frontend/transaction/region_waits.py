@@ -5,9 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from time import perf_counter
-from typing import ParamSpec
-
-Arguments = ParamSpec("Arguments")
 
 CAUSES = ("read_barrier", "commit_in_flight", "lock", "sequence", "transaction_id", "commit", "request")
 """See docs/concepts/regions.md. New causes go last, because saved statistics list them by position."""
@@ -39,7 +36,7 @@ class RegionWaits:
             self._current = number, [0.0] * len(CAUSES)
         return self._current[1]
 
-    def timed(self, cause: int, done: Callable[Arguments, object]) -> Callable[Arguments, None]:
+    def timed[**Arguments](self, cause: int, done: Callable[Arguments, object]) -> Callable[Arguments, None]:
         """Begin a wait, and return the function that ends it and calls `done`. Overlapping waits count once."""
         began = perf_counter()
 

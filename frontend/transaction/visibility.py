@@ -114,7 +114,7 @@ class Reader:
 
     def get_each(self, keys: Sequence[bytes], batch_size: int = 0) -> Iterable[bytes | None]:
         """Return the visible value, or None, of each of `keys` in order. The keys must belong to one table."""
-        return map(self.meter.count_lookup, keys, self.peek_each(keys, batch_size))
+        return map(self.meter.count_lookup, keys, self.peek_each(keys, batch_size), strict=False)
 
     def peek_each(self, keys: Sequence[bytes], batch_size: int) -> Iterable[bytes | None]:
         """Return the same values as `get_each`, without counting them.

@@ -111,7 +111,7 @@ def _convert(usual: Callable[[Any], list[Any]], general: ColumnReader, column: S
     given = column if all(column) else [value for value in column if value is not None]
     try:
         found = usual(given) if given else []
-    except (ValueError, OverflowError, msgspec.DecodeError):
+    except ValueError, OverflowError, msgspec.DecodeError:
         return general(column)
     if len(given) == len(column):
         return found

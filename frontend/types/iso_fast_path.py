@@ -49,6 +49,6 @@ def parse_iso_timestamp(text: str) -> tuple[int, int | None] | None:
             return None
     try:
         since = datetime.fromisoformat(text) - _EPOCH
-    except (ValueError, TypeError):  # A nonexistent date, or another offset format.
+    except ValueError, TypeError:  # A nonexistent date, or another offset format.
         return None
     return since.days * MICROSECONDS_PER_DAY + since.seconds * MICROSECONDS_PER_SECOND + since.microseconds, offset

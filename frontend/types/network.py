@@ -132,7 +132,7 @@ def _parse_v6(body: str) -> bytes | None:
         body = f"{body[:start]}{octets[:2].hex()}:{octets[2:].hex()}"
     try:
         return socket.inet_pton(socket.AF_INET6, body)
-    except (OSError, UnicodeEncodeError, ValueError):
+    except OSError, UnicodeEncodeError, ValueError:
         return None
 
 

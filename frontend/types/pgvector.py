@@ -39,7 +39,7 @@ def _json_numbers(text: str) -> list[float] | None:
         return None
     try:
         return _decode_numbers(text)
-    except (msgspec.DecodeError, UnicodeError):
+    except msgspec.DecodeError, UnicodeError:
         return None
 
 

@@ -271,12 +271,12 @@ def corners(box: Box) -> Polygon:
 
 def boxes_overlap(one: Box, other: Box) -> bool:
     """Check whether two boxes have a point in common."""
-    return all(map(is_at_most, one[1] + other[1], other[0] + one[0]))
+    return all(map(is_at_most, one[1] + other[1], other[0] + one[0], strict=False))
 
 
 def box_contains_box(outer: Box, inner: Box) -> bool:
     """Check whether the first box contains the second."""
-    return all(map(is_at_most, inner[0] + outer[1], outer[0] + inner[1]))
+    return all(map(is_at_most, inner[0] + outer[1], outer[0] + inner[1], strict=False))
 
 
 def box_contains_point(box: Box, point: Point) -> bool:

@@ -905,5 +905,5 @@ def compile_expression(pattern: str, flags: Flags = DEFAULT_FLAGS) -> Expression
         )
     except RecursionError:
         raise invalid("regular expression is too complex") from None
-    except (re.error, OverflowError):
+    except re.error, OverflowError:
         raise unsupported("this regular expression") from None

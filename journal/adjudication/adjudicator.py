@@ -46,7 +46,7 @@ from bisect import bisect_right
 from collections import Counter, deque
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping, Sequence
 from itertools import accumulate, chain
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 from journal.adjudication.conflict_keys import (
     CONFLICT_SUM,
@@ -104,7 +104,6 @@ _FLOOR_IDS = -1 << 32  # all other catalog ids are greater
 
 _RENEWAL_STEP_KEYS = 30_000
 
-Value = TypeVar("Value")
 
 History = Callable[[int, int], Iterable[Event]]
 """history(after_ts, through_ts) yields the events with after_ts < commit_ts <= through_ts, in order."""
@@ -323,7 +322,7 @@ class Adjudicator:
                     if len(key) == RELATION_BYTES:
                         self._rare_ts = commit_ts
                 recent.add(position, commit_ts, proposal.txid, writes, locks)
-        except (IndexError, TypeError):
+        except IndexError, TypeError:
             return _UNKNOWN_KIND
 
         # Most commits change no schema and leave nothing to prune.
@@ -381,7 +380,7 @@ class Adjudicator:
         conflict = self._conflict_by_key(touches, locks.items(), snapshot, rare)
         return self._conflict_by_read((), ranges, snapshot) if conflict is None and ranges else conflict
 
-    def _touched_among(self, items: Mapping[bytes, Value], snapshot: int) -> Mapping[bytes, Value]:
+    def _touched_among[Value](self, items: Mapping[bytes, Value], snapshot: int) -> Mapping[bytes, Value]:
         """Return the items whose keys have been accessed since `snapshot`, or all if checking those is faster.
 
         Reading all writes of a large transaction back from its spill files would pause the node for seconds.

@@ -88,7 +88,7 @@ class BaseSnapshotProvider(Protocol):
         ...
 
 
-def read_base(disk: Disk, directory: str) -> Generator[BasePiece, None, None]:
+def read_base(disk: Disk, directory: str) -> Generator[BasePiece]:
     """Yield all files of the base snapshot in chunks."""
     for name in disk.names(directory):
         file = disk.open(f"{directory}/{name}")

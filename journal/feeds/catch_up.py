@@ -73,7 +73,7 @@ def read_mark(disk: Disk, directory: str, *, if_damaged: CatchUpMarker = CatchUp
         with reading(path):
             # An empty file is damaged too, and must not be read as the value of NONE.
             return CatchUpMarker(read_file(disk, path) or b"nothing")
-    except (ValueError, CorruptData):
+    except ValueError, CorruptData:
         logger.warning("%s is damaged; catching up again", path)
         return if_damaged
 

@@ -312,7 +312,7 @@ class FeedClient:
 
     async def open(
         self, peer: Peer, position: int, parts_known: int = 0, *, base: BaseWanted = BaseWanted.NOTHING
-    ) -> AsyncGenerator[FeedMessage, None]:
+    ) -> AsyncGenerator[FeedMessage]:
         """Request a peer's event log from `position` on, and yield a header, messages with records, and a cut.
 
         Args:

@@ -127,7 +127,7 @@ def records_after(files: EventSegments, point: SegmentHeader, size_bytes: int) -
     segment = files.all[place]
     try:
         start, file = files.index(segment).before_lsn(point.lsn), files.open(segment)
-    except (CorruptData, IndexError):
+    except CorruptData, IndexError:
         return []
 
     # The scan begins somewhat before the point, so records that do not fit are skipped until one does. After that, or
@@ -245,7 +245,7 @@ def _own_records(disk: Disk, path: str, sequence: int) -> Iterator[Record]:
     try:
         with reading(path):
             file = disk.open(path)
-    except (FileNotFoundError, CorruptData):
+    except FileNotFoundError, CorruptData:
         return
     with closing(file):
         yield from (record for record in sound_records(file, path, sequence) if record.kind != KIND_HEADER)

@@ -380,7 +380,7 @@ class EventSegments:
         path = self._index_path(sequence)
         try:
             contents = read_checked(self._disk, path, list[bytes])
-        except (FileNotFoundError, CorruptData):
+        except FileNotFoundError, CorruptData:
             return None, None
 
         # Release 0.2.0 writes only the columns, and a segment that is being appended to has only the header.

@@ -24,7 +24,7 @@ import re
 import struct
 import zlib
 from collections.abc import Iterator
-from typing import BinaryIO, Protocol, TypeVar
+from typing import BinaryIO, Protocol
 
 import msgspec
 
@@ -54,8 +54,6 @@ _ZEROS = bytes(1 << 20)
 _RECORD_START = re.compile(b"(?=%c[^\\x00]\\x00\\x00)" % MARKER)
 """Matches where a record may begin: at the marker, a kind, and the two spare bytes."""
 _crc32 = zlib.crc32
-
-Header = TypeVar("Header")
 
 
 class Readable(Protocol):
@@ -206,7 +204,9 @@ def segment_sequences(names: list[str], prefix: str, suffix: str = ".log") -> li
     ]
 
 
-def decode_segment_header(log_name: str, path: str, payload: bytes, model: type[Header], version: int) -> Header:
+def decode_segment_header[Header](
+    log_name: str, path: str, payload: bytes, model: type[Header], version: int
+) -> Header:
     """Decode a header record, whose first field is at most `version`. Raises UnknownFormat or CorruptData."""
     try:
         # The version is read by itself first, so that a newer layout is not reported as damage.

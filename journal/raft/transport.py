@@ -760,7 +760,7 @@ class PeerTransport(Transport):  # type: ignore[misc]  # pysyncobj carries no ty
                 older.close()
             self._begin_sending(name)
             await reader.frames(lambda frame: self._take(name, writer, frame), self._taken)
-        except (asyncio.IncompleteReadError, OSError):
+        except asyncio.IncompleteReadError, OSError:
             return  # The peer has gone, and will connect again.
         except (msgspec.MsgspecError, ValueError) as error:
             logger.warning("closed a peer's connection: %s", error)

@@ -116,7 +116,7 @@ class JournalClient:
                 and lifetime.loop.time() - began < _OWN_REGION_SECONDS
             ):
                 await asyncio.sleep(_POLL_SECONDS)
-        except (Exception, asyncio.CancelledError):  # a coroutine that is being closed cannot wait
+        except Exception, asyncio.CancelledError:  # a coroutine that is being closed cannot wait
             await self.stop()
             raise
         lifetime.ready.set_result(None)

@@ -6,8 +6,6 @@ A position in a reply is the member's frontier at the time of that reply.
 
 from __future__ import annotations
 
-from typing import Generic, TypeVar
-
 import msgspec
 
 from journal.channel import Kind
@@ -185,8 +183,6 @@ class Staged(msgspec.Struct, array_like=True):
     fragment: tuple[int, int, bytes] | None
 
 
-Found = TypeVar("Found")
-
 SentRecord = tuple[int, int, int, int, bytes]
 """(kind, first position, last position, LSN after the record, payload)"""
 
@@ -224,7 +220,7 @@ class Extent(msgspec.Struct, array_like=True, frozen=True):
     timelines: Timelines
 
 
-class Answer(msgspec.Struct, Generic[Found], array_like=True, frozen=True):
+class Answer[Found](msgspec.Struct, array_like=True, frozen=True):
     """The reply to `Find` and `Records`. If `damage` describes a damaged record, `found` has no meaning."""
 
     extent: Extent

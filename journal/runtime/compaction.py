@@ -110,7 +110,7 @@ class LogCompactor:
             async with self.lock:
                 await self._fsync_and_compact()
             self._on_log_changed()
-        except (asyncio.CancelledError, GeneratorExit):
+        except asyncio.CancelledError, GeneratorExit:
             raise  # The task is being ended, which is no failure of the node.
         except BaseException as error:
             self._lifetime.fail(error)

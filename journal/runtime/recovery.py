@@ -411,7 +411,7 @@ def _read_small_file(disk: Disk, directory: str, name: str) -> _SmallFile:
         with reading(path):
             content = read_file(disk, path)
         return _SmallFile(content, _COPIED_FILES[name](path, content))
-    except (FileNotFoundError, CorruptData):
+    except FileNotFoundError, CorruptData:
         return _SmallFile(b"", -1)
 
 

@@ -24,7 +24,7 @@ from contextlib import closing, suppress
 from dataclasses import dataclass
 from functools import partial
 from itertools import pairwise
-from typing import Any, TypeVar
+from typing import Any
 
 from journal.channel import Channel, Kind, Reply
 from journal.configuration import Peer
@@ -71,8 +71,6 @@ Source = Callable[[SegmentHeader], Awaitable[list[Copied]]]
 """Returns the records after a point, or an empty list. It may raise BorealError or OSError."""
 OnLoop = Callable[[Coroutine[Any, Any, Any]], Generator[None, None, Any]]
 """Runs a coroutine on the event loop for a generator in another thread, and returns its result."""
-Body = TypeVar("Body")
-Item = TypeVar("Item")
 
 
 @dataclass
@@ -427,7 +425,7 @@ class Repair:
 
     # ---- peers ------------------------------------------------------------------------------------------------------
 
-    async def _ask_peer(self, peer: Peer, kind: Kind[Body, list[Item]], body: Body) -> list[Item]:
+    async def _ask_peer[Body, Item](self, peer: Peer, kind: Kind[Body, list[Item]], body: Body) -> list[Item]:
         """Send a request to a peer. Raises OSError, also if its release does not know the request."""
         async with asyncio.timeout(REPLY_SECONDS_MAX):
             channel = self._channels.get(peer.name)

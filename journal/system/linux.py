@@ -78,7 +78,7 @@ def anonymous_file(folder: Path | None = None) -> Iterator[Path]:
 @contextmanager
 def memory_file() -> Iterator[Path]:
     """Create a temporary file that needs no file system."""
-    with os.fdopen(os.memfd_create("boreal"), "rb") as file:
+    with os.fdopen(open_memory("boreal"), "rb") as file:
         yield Path(f"/proc/self/fd/{file.fileno()}")
 
 
@@ -312,30 +312,25 @@ def short_path(path: Path) -> Iterator[str]:
         os.close(descriptor)
 
 
-_TIMER_ABSOLUTE = 1
-
-
-class _Timespec(ctypes.Structure):
-    _fields_ = (("seconds", ctypes.c_long), ("nanoseconds", ctypes.c_long))
-
-
-class _TimerSetting(ctypes.Structure):
-    _fields_ = (("interval", _Timespec), ("first", _Timespec))
+_MFD_CLOEXEC = 1
 
 
 def open_timer() -> int:
-    """Return a nonblocking timerfd. (`os.timerfd_create` requires Python 3.13.)"""
-    descriptor: int = _libc.timerfd_create(time.CLOCK_MONOTONIC, os.O_CLOEXEC | os.O_NONBLOCK)
-    if descriptor < 0:
-        raise OSError(ctypes.get_errno(), "timerfd_create")
-    return descriptor
+    """Return a nonblocking timerfd."""
+    return os.timerfd_create(time.CLOCK_MONOTONIC, flags=os.TFD_CLOEXEC | os.TFD_NONBLOCK)
 
 
 def set_timer(descriptor: int, deadline_ns: int) -> None:
     """Make a timerfd readable when `time.monotonic_ns` reaches the deadline. 0 cancels the timer."""
-    setting = _TimerSetting(_Timespec(0, 0), _Timespec(*divmod(deadline_ns, 1_000_000_000)))
-    if _libc.timerfd_settime(descriptor, _TIMER_ABSOLUTE, ctypes.byref(setting), None) < 0:
-        raise OSError(ctypes.get_errno(), "timerfd_settime")
+    os.timerfd_settime_ns(descriptor, flags=os.TFD_TIMER_ABSTIME, initial=deadline_ns)
+
+
+def open_memory(name: str) -> int:
+    """Return a new memfd, or raise OSError. Builds of Python for an old glibc, such as conda's, lack the function."""
+    descriptor: int = _libc.memfd_create(name.encode(), _MFD_CLOEXEC)
+    if descriptor < 0:
+        raise OSError(ctypes.get_errno(), "memfd_create")
+    return descriptor
 
 
 _Done = Callable[[OSError | None], None]

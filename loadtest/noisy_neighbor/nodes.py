@@ -172,7 +172,7 @@ class Guard:
                     self._kill(f"killed at {now >> 20} MiB")
                 elif time.monotonic() > deadline:
                     self._kill(f"killed after {self._seconds_max:.0f} s")
-            except (OSError, RuntimeError):  # the node is down
+            except OSError, RuntimeError:  # the node is down
                 continue
 
     def _kill(self, why: str) -> None:

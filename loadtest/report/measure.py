@@ -13,7 +13,6 @@ from datetime import UTC, datetime
 from functools import partial
 from itertools import chain, product
 from pathlib import Path
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -50,8 +49,6 @@ _SETTINGS = (
     "fsync", "synchronous_commit", "wal_sync_method", "full_page_writes", "shared_buffers", "work_mem", "max_wal_size",
     "max_parallel_workers_per_gather", "autovacuum",
 )  # fmt: skip
-
-_Value = TypeVar("_Value")
 
 
 def has_uncommitted_changes() -> bool:
@@ -222,12 +219,12 @@ def _tpch(sizes: Sizes) -> Iterator[Measurement]:
             yield _elapsed(f"Q{query.number}: {query.name}", times, factor=1000)
 
 
-def _on_new_servers(
-    measure: Callable[[Target], dict[str, _Value]], rounds_count: int
-) -> Iterator[tuple[str, list[list[_Value]]]]:
+def _on_new_servers[Value](
+    measure: Callable[[Target], dict[str, Value]], rounds_count: int
+) -> Iterator[tuple[str, list[list[Value]]]]:
     """Measure a new Boreal and then a new PostgreSQL in each round. Yield each name with each server's values."""
-    ours: list[dict[str, _Value]] = []
-    theirs: list[dict[str, _Value]] = []
+    ours: list[dict[str, Value]] = []
+    theirs: list[dict[str, Value]] = []
     for _ in range(rounds_count):
         for server, rounds in ((compare.boreal_server(), ours), (compare.postgresql_server(), theirs)):
             with server as target:

@@ -159,7 +159,7 @@ def _transact(connection: transactions.Connection, work: transactions.Work) -> f
         try:
             with connection.transaction():
                 work(connection)
-        except (psycopg.errors.SerializationFailure, psycopg.errors.DeadlockDetected):
+        except psycopg.errors.SerializationFailure, psycopg.errors.DeadlockDetected:
             continue
         return time.perf_counter() - began
     raise RuntimeError(f"a transaction has conflicted {ATTEMPTS_MAX} times")

@@ -58,8 +58,6 @@ from storage.catalog.objects import Sequence as SequenceRecord
 from storage.catalog.references import unresolved_texts
 
 Member = TypeVar("Member", bound=SchemaMember)
-Kind = TypeVar("Kind", bound=CatalogObject)
-Derived = TypeVar("Derived")
 
 _MENTIONED_MIN = 1000
 _MENTION = re.compile(rb"(?<![0-9])[0-9]{4,10}(?![0-9])")
@@ -231,7 +229,7 @@ class Catalog:
                 return found
         return None
 
-    def all_of(self, kind: builtins.type[Kind]) -> list[Kind]:
+    def all_of[Kind: CatalogObject](self, kind: builtins.type[Kind]) -> list[Kind]:
         """Return the objects of a class and its subclasses, in the order of `objects`."""
         return [item for item in self.objects.values() if isinstance(item, kind)]
 
@@ -282,12 +280,14 @@ class Catalog:
         found = self.candidates(_storage, [storage])
         return next((item for item in found if isinstance(item, Table) and item.storage == storage), None)
 
-    def members(self, kind: builtins.type[Member], schema_oid: int, name: str) -> Sequence[Member]:
+    def members[Member: SchemaMember](
+        self, kind: builtins.type[Member], schema_oid: int, name: str
+    ) -> Sequence[Member]:
         """Return the objects of one kind with this name in the schema. Only routines can be more than one."""
         by_name = self._members.get(kind)
         return () if by_name is None else by_name.get((schema_oid, name), ())
 
-    def all_members(self, kind: builtins.type[Member]) -> list[Member]:
+    def all_members[Member: SchemaMember](self, kind: builtins.type[Member]) -> list[Member]:
         """Return the objects of one kind in all schemas, ordered by OID."""
         found = [item for items in self._members.get(kind, {}).values() for item in items]
         return sorted(found, key=_oid_of)
@@ -339,7 +339,7 @@ class Catalog:
         """Return the relation whose row type, or array of the row type, is `oid`; None if there is none."""
         return self._row_types.get(oid)
 
-    def derived(self, compute: Callable[[Catalog], Derived]) -> Derived:
+    def derived[Derived](self, compute: Callable[[Catalog], Derived]) -> Derived:
         """Return `compute(self)`, which is computed once for this catalog. Callers must not modify it."""
         if compute not in self._derived:
             self._derived[compute] = compute(self)

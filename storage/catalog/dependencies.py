@@ -129,7 +129,7 @@ class RecordingCatalog(Catalog):
         """Check whether the lookups are made in `catalog`."""
         return catalog is self._catalog
 
-    def _called(self, method: Callable[..., Value], *arguments: Hashable) -> Value:
+    def _called[Value](self, method: Callable[..., Value], *arguments: Hashable) -> Value:
         """Record the result of a method, which changes less often than the maps that it reads."""
         found = self.dependencies.calls[method, arguments] = method(self._catalog, *arguments)
         return found
@@ -143,7 +143,7 @@ class RecordingCatalog(Catalog):
     def types_named(self, name: str) -> list[UserType]:
         return self._called(Catalog.types_named, name)
 
-    def derived(self, compute: Callable[[Catalog], Value]) -> Value:
+    def derived[Value](self, compute: Callable[[Catalog], Value]) -> Value:
         self.dependencies.is_everything = True
         return self._catalog.derived(compute)
 

@@ -78,7 +78,7 @@ class MapOverlay(Mapping[Key, Value]):
         return self.whole().items()
 
 
-def updated(before: Mapping[Key, Value], changes: Mapping[Key, Value | None]) -> Mapping[Key, Value]:
+def updated[Key, Value](before: Mapping[Key, Value], changes: Mapping[Key, Value | None]) -> Mapping[Key, Value]:
     """Return a map with these keys set or, for None, removed. `before` is unchanged."""
     if not changes:
         return before
@@ -89,7 +89,7 @@ def updated(before: Mapping[Key, Value], changes: Mapping[Key, Value | None]) ->
     return MapOverlay(base, merged)
 
 
-def differing(mine: Mapping[Key, Value], other: Mapping[Key, Value]) -> list[Key]:
+def differing[Key, Value](mine: Mapping[Key, Value], other: Mapping[Key, Value]) -> list[Key]:
     """Return the keys of `mine` that `other` lacks or maps to another object."""
     (base, changes), (other_base, other_changes) = _parts(mine), _parts(other)
     keys = {*_not_identical(changes, other_changes), *(changes.keys() ^ other_changes.keys())}
@@ -98,15 +98,15 @@ def differing(mine: Mapping[Key, Value], other: Mapping[Key, Value]) -> list[Key
     return [key for key in keys if (value := mine.get(key)) is not None and value is not other.get(key)]
 
 
-def _parts(whole: Mapping[Key, Value]) -> tuple[Mapping[Key, Value], Mapping[Key, Value | None]]:
+def _parts[Key, Value](whole: Mapping[Key, Value]) -> tuple[Mapping[Key, Value], Mapping[Key, Value | None]]:
     return (whole.base, whole.changes) if isinstance(whole, MapOverlay) else (whole, {})
 
 
-def _not_identical(mine: Mapping[Key, object], other: Mapping[Key, object]) -> Iterator[Key]:
-    return compress(mine, map(is_not, mine.values(), map(other.get, mine)))
+def _not_identical[Key](mine: Mapping[Key, object], other: Mapping[Key, object]) -> Iterator[Key]:
+    return compress(mine, map(is_not, mine.values(), map(other.get, mine), strict=False))
 
 
-def _copied(base: Mapping[Key, Value], changes: Mapping[Key, Value | None]) -> dict[Key, Value]:
+def _copied[Key, Value](base: Mapping[Key, Value], changes: Mapping[Key, Value | None]) -> dict[Key, Value]:
     found = dict(base)
     for key, value in changes.items():
         if value is None:

@@ -11,14 +11,12 @@ A child can have more columns, and several parents. Indexes, foreign keys and tr
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec.structs import replace
 
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import Column, Constraint, Partition, Table
-
-Part = TypeVar("Part", Column, Constraint)
 
 
 def ancestors(catalog: Catalog, table: Table) -> list[Table]:
@@ -87,13 +85,13 @@ def with_orphans_local(catalog: Catalog, child: Table) -> Table:
     columns = {each.name for up in parents for each in up.columns if not each.dropped}
     checks = {each.name for up in parents for each in up.constraints if each.kind == "c" and not each.no_inherit}
 
-    def kept(parts: Sequence[Part], inherited: set[str]) -> tuple[Part, ...]:
+    def kept[Part: (Column, Constraint)](parts: Sequence[Part], inherited: set[str]) -> tuple[Part, ...]:
         return tuple([each if each.name in inherited else replace(each, is_local=True) for each in parts])
 
     return replace(child, columns=kept(child.columns, columns), constraints=kept(child.constraints, checks))
 
 
-def sole_copies(catalog: Catalog, table: Table, part: Part) -> list[tuple[Table, Part]]:
+def sole_copies[Part: (Column, Constraint)](catalog: Catalog, table: Table, part: Part) -> list[tuple[Table, Part]]:
     """Return (descendant, its copy) for the inheritance children that have a column or check only through `table`."""
     if isinstance(part, Constraint) and inheritable_check(table, part.name) is None:
         return []

@@ -22,7 +22,7 @@ def unpack_cube(value: bytes) -> Cube:
 def pack_cube(cube: Cube) -> bytes:
     """Return the value with these corners, of which it stores one if they are equal."""
     first, second = cube
-    if first is second or all(map(float.__eq__, first, second)):
+    if first is second or all(map(float.__eq__, first, second, strict=False)):
         return struct.pack(f">I{len(first)}d", POINT_FLAG | len(first), *first)
     return struct.pack(f">I{2 * len(first)}d", len(first), *first, *second)
 
@@ -30,4 +30,8 @@ def pack_cube(cube: Cube) -> bytes:
 def limits(cube: Cube) -> Cube:
     """Return the lower and the upper corner. Where a coordinate is NaN, both come from the second corner."""
     first, second = cube
-    return cube if first is second else ([*map(min, second, first)], [*map(max, second, first)])
+    return (
+        cube
+        if first is second
+        else ([*map(min, second, first, strict=False)], [*map(max, second, first, strict=False)])
+    )

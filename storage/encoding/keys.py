@@ -90,7 +90,7 @@ def successor(key: bytes) -> bytes:
 
 def is_ascending(keys: Sequence[bytes]) -> bool:
     """Check whether each key is greater than the one before it."""
-    return all(map(lt, keys, keys[1:]))
+    return all(map(lt, keys, keys[1:], strict=False))
 
 
 def _encode_int16(value: int) -> bytes:

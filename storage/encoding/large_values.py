@@ -75,7 +75,7 @@ def values_of(row: bytes) -> list[Raw]:
     """Return the encoded values of a row without copying them, or [] if it cannot be divided and so stays whole."""
     try:
         return _split(row)
-    except (msgspec.DecodeError, RecursionError):
+    except msgspec.DecodeError, RecursionError:
         return []
 
 

@@ -270,7 +270,7 @@ class SpilledWrites(MutableMapping[bytes, Write]):
 
     def _read(self, keys: list[bytes]) -> Any:
         try:
-            return [*map(self._pending.get, keys, self._database.get(keys))]
+            return [*map(self._pending.get, keys, self._database.get(keys), strict=False)]
         except Exception as error:  # rocksdict raises plain Exception for all errors
             raise unreadable() from error
 

@@ -240,7 +240,7 @@ class Derivation:
                     self.read_bytes += sum(map(len, row_keys)) + sum(map(len, values))
                     try:
                         found = self._items(row_keys, [*decode(values)])
-                    except (_Rejected, MemoryError):
+                    except _Rejected, MemoryError:
                         raise
                     except Exception as error:  # No row, not even one of the wrong type, may make `apply` raise.
                         raise _Rejected(f"a value has no key: {error}") from error
@@ -264,7 +264,7 @@ class Derivation:
             map(keys.column_encoder(keys.KeyColumn(part.type, True, part.descending, part.nulls_first)), column)
             for part, column in zip(recipe.parts, columns, strict=True)
         ]
-        trailers = map(_TRAILER.pack, map(len, suffixes), are_unique)
+        trailers = map(_TRAILER.pack, map(len, suffixes), are_unique, strict=False)
         return [*map(b"".join, zip(repeat(self._place), *encoded, suffixes, trailers))]
 
     def _entries(self, batches: Iterator[list[bytes]]) -> Iterator[list[Write]]:
@@ -280,7 +280,7 @@ class Derivation:
                 ]
                 if self._recipe.is_unique:
                     written = [last, *map(itemgetter(0), entries)]
-                    if any(map(eq, written, written[1:])):
+                    if any(map(eq, written, written[1:], strict=False)):
                         raise _Rejected("a key is duplicated")
                     last = written[-1]
                 self.entry_sizes.update([len(key) + len(value) for key, value, _ in entries])

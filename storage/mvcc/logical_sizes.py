@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from rocksdict import WriteBatch
 
@@ -54,7 +54,6 @@ KEYS_PER_STEP = 200
 Sizes = Mapping[bytes, int]
 """Bytes by the key prefix of a table's rows or of an index. A prefix that is absent has none."""
 
-Result = TypeVar("Result")
 
 _FIRST_USER_PREFIX = keys.prefix(FIRST_USER_STORAGE_ID, 0)
 _VERSION = 1 << 56
@@ -249,7 +248,7 @@ def add_logical_bytes(totals: defaultdict[bytes, int], writes: Iterable[Write]) 
             totals[key[:PREFIX_LENGTH]] += len(key) + logical_bytes(key, value) + _VERSION
 
 
-def finish(measuring: Generator[None, None, Result]) -> Result:
+def finish[Result](measuring: Generator[None, None, Result]) -> Result:
     """Run a measurement to its end and return the sizes. A statement may be preempted anywhere in this function."""
     try:
         while True:

@@ -120,10 +120,10 @@ class SortedLoader:
             for stored, values in held:
                 if self._writer is None:
                     batch = WriteBatch(raw_mode=True)
-                    deque(map(batch.put, stored, values), 0)
+                    deque(map(batch.put, stored, values, strict=False), 0)
                     self._database.write(batch)
                 else:
-                    deque(map(self._writer.__setitem__, stored, values), 0)
+                    deque(map(self._writer.__setitem__, stored, values, strict=False), 0)
         except Exception as error:
             raise failure(self._path.parent, error) from error
 

@@ -225,7 +225,7 @@ class StagedWrites:
                 write_batch(self._database, batch)
         else:
             stored = [prefix + key for key in written]
-            marked = [*map(add, values, [_KIND_BYTES[kind] for kind in kinds])]
+            marked = [*map(add, values, [_KIND_BYTES[kind] for kind in kinds], strict=False)]
             size = loader.add(stored, marked, may_load=may_load) - (len(prefix) + 1) * len(stored)
             staged.layer_bytes += size + len(prefix) * len(stored)
         if len(deleted) < len(written):

@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Callable, Container, Generator
 from contextlib import suppress
 from itertools import pairwise
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -68,7 +68,6 @@ PAUSE_FACTOR = 5
 PAUSE_SECONDS_MAX = 2.0
 """The interval after a step is at least `PAUSE_FACTOR` times as long as the step, up to this limit."""
 
-Result = TypeVar("Result")
 
 logger = logging.getLogger(__name__)
 _encode = msgspec.msgpack.Encoder().encode
@@ -276,7 +275,7 @@ class Placer:
             counts[serving] += count
         return counts
 
-    async def _paced(self, work: Generator[None, None, Result]) -> Result:
+    async def _paced[Result](self, work: Generator[None, None, Result]) -> Result:
         """Run a generator to its end and return its result, with a pause after each `SLICE_SECONDS`."""
         deadline = self._monotonic() + SLICE_SECONDS
         try:

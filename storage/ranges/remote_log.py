@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine, Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 from journal.channel import Body, Kind
 from journal.errors import BorealError, DamagedHistory, StatementFailed
@@ -36,8 +36,6 @@ UNLOCATED_MAX = 20_000
 PLACES_MAX = 1000
 _RETRY_SECONDS = 0.05
 _VALUE_MAX = (1 << 64) - 1
-
-Result = TypeVar("Result")
 
 
 class RemoteEventLog:
@@ -120,7 +118,7 @@ class RemoteEventLog:
             await self._client.reached(sent[-1][2])  # the last record may have events after the frontier
         return sent
 
-    async def _ask(self, kind: Kind[Body, Answer[Result]], request: Body) -> Result:
+    async def _ask[Body, Result](self, kind: Kind[Body, Answer[Result]], request: Body) -> Result:
         """Send a request until a member answers. That member needs no quorum, because it has the events."""
         client = self._client
         while True:
@@ -139,7 +137,7 @@ class RemoteEventLog:
         self.written_lsn = max(self.written_lsn, extent.written_lsn)
         return answer.found
 
-    def _wait(self, work: Coroutine[Any, Any, Result]) -> Result:
+    def _wait[Result](self, work: Coroutine[Any, Any, Result]) -> Result:
         pending, results = Pending(), list[Result]()
 
         async def run() -> None:
@@ -202,7 +200,7 @@ class RemoteEventLog:
     async def _ask_lsn(self, position: int) -> None:
         try:
             place = await self._find("position", position)
-        except (ReadFailed, DamagedHistory):
+        except ReadFailed, DamagedHistory:
             self._unlocated = []
             self._report([])  # the readers meet the same error when they use `records`
             return

@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 import asyncio
 import json
-import sys
 
 from tests.budget.virtual_time import VirtualLoop
 
@@ -15,8 +14,6 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m tests.budget", description=__doc__)
     parser.add_argument("--functions", action="store_true", help="print them by function, to compare with diff")
     by_function = parser.parse_args().functions
-    if sys.version_info[:2] != (3, 11) and not by_function:
-        parser.error("the budgets are those of Python 3.11; run `make clean test PYTHON=python3.11`")
     with asyncio.Runner(loop_factory=VirtualLoop) as runner:
         from tests.budget.workloads import measure  # The server's modules must import the virtual clocks.
 

@@ -15,7 +15,6 @@ import pytest
 
 
 @pytest.mark.long
-@pytest.mark.skipif(sys.version_info[:2] != (3, 11), reason="each Python release has other bytecodes")
 def test_bytecodes_match_the_budgets() -> None:
     folder = Path(__file__).parent
     counted = subprocess.check_output([sys.executable, "-m", "tests.budget"], cwd=folder.parents[1])

@@ -447,7 +447,7 @@ def test_an_advisory_lock_has_one_holder_after_a_restart_behind_a_cut_link(tmp_p
 def _succeeds(session: Connection, sql: str) -> bool:
     try:
         session.execute(sql)
-    except (errors.CannotConnectNow, errors.StatementCompletionUnknown):
+    except errors.CannotConnectNow, errors.StatementCompletionUnknown:
         return False
     return True
 

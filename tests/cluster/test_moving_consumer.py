@@ -41,7 +41,7 @@ def cluster() -> Iterator[ScaleOut]:
         yield started
 
 
-def lines(gateway: Server, query: str) -> Generator[Line, None, None]:
+def lines(gateway: Server, query: str) -> Generator[Line]:
     url = f"http://127.0.0.1:{gateway.http_port}/v1/stream?heartbeat=0.2&{query}"
     with urllib.request.urlopen(url, timeout=SECONDS_MAX) as response:
         yield from map(json.loads, response)

@@ -185,7 +185,7 @@ def check_random_transactions(dsns: list[str], count: int) -> None:
                     for sql in chosen:
                         session.execute(sql.format(a=chance.randint(1, 8), b=chance.randint(1, 8), long=long))
                     session.commit()
-                except (errors.DeadlockDetected, errors.IntegrityError, errors.ObjectInUse):
+                except errors.DeadlockDetected, errors.IntegrityError, errors.ObjectInUse:
                     session.rollback()
                 except psycopg.Error as error:
                     failures.append(f"node {number % 3}: {error} in {sql} of {chosen}")

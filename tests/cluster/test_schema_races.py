@@ -278,7 +278,7 @@ def test_concurrent_statements_have_a_serial_effect(nodes: list[Server], group: 
             one.execute("COMMIT")
             try:
                 other.execute("COMMIT")
-            except (psycopg.errors.SerializationFailure, psycopg.errors.ExclusionViolation):
+            except psycopg.errors.SerializationFailure, psycopg.errors.ExclusionViolation:
                 continue
             both += 1
             found = state(one)

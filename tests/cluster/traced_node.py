@@ -26,7 +26,7 @@ _is_tracing = False
 def _note(frame: FrameType, event: str, _: Any) -> None:
     code = frame.f_code
     if event == "call" and code.co_filename.startswith(_PACKAGES):
-        _calls.append((code.co_filename.removeprefix(_ROOT), code.co_qualname if sys.version_info >= (3, 11) else ""))
+        _calls.append((code.co_filename.removeprefix(_ROOT), code.co_qualname))
 
 
 def _toggle_tracing(*_: object) -> None:

@@ -29,7 +29,7 @@ FORMS = (
 def rows(connection: psycopg.Connection[tuple[object, ...]], sql: str) -> object:
     try:
         return connection.execute(sql.encode()).fetchall()
-    except (psycopg.ProgrammingError, psycopg.DataError):
+    except psycopg.ProgrammingError, psycopg.DataError:
         return None
 
 

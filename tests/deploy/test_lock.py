@@ -65,10 +65,11 @@ def test_no_bound_admits_a_version_with_a_known_advisory(affected: str) -> None:
 
 def test_python_versions_agree() -> None:
     assert [each.split()[-1] for each in PROJECT["classifiers"] if ":: Python ::" in each] == PYTHONS
+    [python] = PYTHONS
     for name, text in {
-        "Makefile": f"PYTHONS := {' '.join(reversed(PYTHONS))}\n",
-        ".github/workflows/test.yml": f'python: ["{PYTHONS[0]}", "{PYTHONS[-1]}"]',
-        "README.md": f"Python {PYTHONS[0]} to {PYTHONS[-1]}",
-        "docs/guides/install.md": f"Python {PYTHONS[0]} to {PYTHONS[-1]}",
+        ".python-version": f"{python}\n",
+        "Containerfile": f"python:{python}-slim",
+        "README.md": f"Python {python}",
+        "docs/guides/install.md": f"Python {python} and",
     }.items():
         assert text in (SOURCE / name).read_text("utf-8"), name

@@ -12,9 +12,9 @@ from __future__ import annotations
 import runpy
 import sys
 from collections.abc import Callable
-from dis import opmap
 from functools import partial
 from itertools import islice
+from threading import get_ident, main_thread
 from traceback import walk_stack
 from types import FrameType
 from typing import Any
@@ -33,27 +33,38 @@ _STATELESS = (
 _tried: set[object] = set()
 
 
-def _at_new_places(fault: Callable[[FrameType, object], None], frame: FrameType, event: str, _: object) -> None:
-    # Python runs signal handlers at these events, and at the end of a loop's body.
-    if event not in ("call", "c_return") or frame.f_globals.get("__name__", "").startswith(_STATELESS):
-        return
-    if event == "c_return" or frame.f_code.co_code[frame.f_lasti] == opmap["RESUME"]:
-        place = tuple([(each.f_code.co_qualname, each.f_lasti) for each, _ in islice(walk_stack(frame), 2)])
-        if place not in _tried:
-            fault(frame, place)
+_TOOL, _EVENTS = sys.monitoring.PROFILER_ID, sys.monitoring.events
+_PLACES = _EVENTS.PY_START, _EVENTS.PY_RESUME, _EVENTS.C_RETURN
+"""Python runs signal handlers at these events, and at the end of a loop's body."""
+
+
+def _watch(fault: Callable[[FrameType, object], None] | None) -> None:
+    """Call `fault` at each place of the main thread that has not been tried, or stop that if it is None."""
+
+    def at_place(*_: object) -> None:
+        frame = sys._getframe(1)
+        if get_ident() == main_thread().ident and not frame.f_globals.get("__name__", "").startswith(_STATELESS):
+            place = tuple([(each.f_code.co_qualname, each.f_lasti) for each, _ in islice(walk_stack(frame), 2)])
+            if fault is not None and place not in _tried:
+                fault(frame, place)
+
+    for event in _PLACES:
+        sys.monitoring.register_callback(_TOOL, event, at_place)
+    sys.monitoring.set_events(_TOOL, 0 if fault is None else _EVENTS.PY_START | _EVENTS.PY_RESUME | _EVENTS.CALL)
 
 
 def _interrupt(_: bool, frame: FrameType, place: object) -> None:
     if task_to_preempt(frame) is not None:
         _tried.add(place)
-        raise Interrupted(SqlError("57014", str(place)))  # This also removes the profile function.
+        _watch(None)
+        raise Interrupted(SqlError("57014", str(place)))
 
 
 def _offload(pid: int, frame: FrameType, place: object) -> None:
     session: Any = offloadable_session(frame)
     if session is not None and session.context.backend_pid == pid:
         _tried.add(place)
-        sys.setprofile(None)
+        _watch(None)
         if (worker := session.workers.fork(session)) is not None:
             raise worker.offloaded_exception()
 
@@ -64,17 +75,21 @@ def _fail(pid: int, frame: FrameType, place: object) -> None:
     if session is not None and session.context.backend_pid == pid:
         _tried.add(place)
         error = SqlError("57014", str(place))
-        if session.tasks.is_running_here:
-            raise Interrupted(error)
-        with patch.object(type(session.workers), "fork", side_effect=error):  # Outside a task, a fork can fail.
-            session.workers.offload(frame)
+        try:
+            if session.tasks.is_running_here:
+                raise Interrupted(error)
+            with patch.object(type(session.workers), "fork", side_effect=error):  # Outside a task, a fork can fail.
+                session.workers.offload(frame)
+        except BaseException:
+            _watch(None)
+            raise
 
 
 def _switch(fault: Callable[..., None], session: Any, context: Any, arguments: Any) -> bool:
-    was_on = sys.getprofile() is not None
+    was_on = sys.monitoring.get_events(_TOOL) != 0
     if was_on:
         _tried.clear()  # The next statement starts with all places again.
-    sys.setprofile(partial(_at_new_places, partial(fault, arguments[0])) if arguments[0] else None)
+    _watch(partial(fault, arguments[0]) if arguments[0] else None)
     return was_on
 
 
@@ -87,5 +102,6 @@ def _compile(context: Any, routine: Any, site: Any, validity: Any) -> Any:
 
 
 if __name__ == "__main__":
+    sys.monitoring.use_tool_id(_TOOL, "faults")
     with patch("frontend.sql.routines.bodies.compile_routine", _compile):
         runpy.run_module("deploy.cli", run_name="__main__")

@@ -17,6 +17,8 @@ import fcntl
 import os
 import shutil
 import subprocess
+import sys
+import sysconfig
 import time
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
@@ -47,11 +49,18 @@ def run(*command: str | Path, **options: object) -> str:
 
 def build(base: Path) -> None:
     """Build the root file system that all hosts share, unless it is already up to date."""
-    ready = base / ".ready"
-    if ready.exists() and ready.read_text() == PACKAGES:
+    ready, contents = base / ".ready", f"{PACKAGES} {sys.version}"
+    if ready.exists() and ready.read_text() == contents:
         return
     shutil.rmtree(base, ignore_errors=True)
     run("mmdebstrap", "--quiet", "--variant=apt", f"--include={PACKAGES}", SUITE, base)
+
+    # Debian's stable releases have an older Python, so the hosts get this one in the way that the guide describes.
+    assert sys.base_prefix != "/usr", "the hosts need a Python in its own directory, as from `uv python install`"
+    interpreter = f"python{sysconfig.get_python_version()}"
+    shutil.copytree(sys.base_prefix, base / "opt/python", symlinks=True)
+    (base / "usr/bin" / interpreter).symlink_to(f"/opt/python/bin/{interpreter}")
+
     (base / "etc/machine-id").write_text("")
     for unit in _UNNEEDED:
         (base / "etc/systemd/system" / unit).symlink_to("/dev/null")
@@ -63,7 +72,7 @@ def build(base: Path) -> None:
     run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key)
     (base / "root/.ssh").mkdir(mode=0o700, exist_ok=True)  # it already exists in newer Debian releases
     shutil.copy(f"{key}.pub", base / "root/.ssh/authorized_keys")
-    ready.write_text(PACKAGES)
+    ready.write_text(contents)
 
 
 class Machine:
@@ -211,7 +220,7 @@ class Machine:
     def _state(self) -> str:
         try:
             return self.run("systemctl is-system-running || true").strip()
-        except (AssertionError, StopIteration, IndexError, OSError):
+        except AssertionError, StopIteration, IndexError, OSError:
             return "not yet"
 
 

@@ -397,7 +397,7 @@ class Histories(Queries):
             return f"'{value}'::int[]" if value else "null::int[]"
 
         kinds = [column.kind for column in COLUMNS]
-        rows = [", ".join(map(item, kinds, self._row(number, period))) for number in ids]
+        rows = [", ".join(map(item, kinds, self._row(number, period), strict=False)) for number in ids]
         return f"values ({rows[0]})" + "".join(f"⟦, ({row})¦⟧" for row in rows[1:])
 
     def _series(self, ids: range, period: int) -> str:

@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from itertools import count
 from random import Random
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 WORK_MAX = 30_000
 DEPTH_MAX = 3
@@ -22,8 +22,6 @@ INTEGERS = ("key", "small")
 """Kinds of integer values: keys are spread over a table's size, small ones repeat."""
 KINDS = (*INTEGERS, *INTEGERS, *INTEGERS, "text", "date", "timestamp", "numeric")
 _COMPARISONS = ("=", "=", "=", "<", "<=", ">", ">=", "<>")
-
-Item = TypeVar("Item")
 
 
 class Column(NamedTuple):
@@ -108,11 +106,11 @@ class Queries:
         """Return true with this probability."""
         return self.random.random() < probability
 
-    def pick(self, *items: Item) -> Item:
+    def pick[Item](self, *items: Item) -> Item:
         """Return one of the arguments."""
         return self.random.choice(items)
 
-    def weighted(self, *choices: tuple[float, Callable[[], Item]]) -> Item:
+    def weighted[Item](self, *choices: tuple[float, Callable[[], Item]]) -> Item:
         """Call one of the functions, chosen by their weights."""
         return self.random.choices([make for _, make in choices], [weight for weight, _ in choices])[0]()
 

@@ -38,7 +38,7 @@ CLIENTS = (
     Product("dsql_psycopg2", "dsql_psycopg2.py", (_CONNECTOR, "psycopg2-binary")),
     Product("dsql_asyncpg", "dsql_asyncpg.py", (_CONNECTOR, "asyncpg")),
     Product("dsql_node_postgres", "dsql_node_postgres.mjs", ("@aws/aurora-dsql-node-postgres-connector", "pg")),
-    Product("dsql_postgres_js", "dsql_postgres_js.mjs", ("@aws/aurora-dsql-postgresjs-connector", "postgres", "ws")),
+    Product("dsql_postgres_js", "dsql_postgres_js.mjs", ("@aws/aurora-dsql-postgresjs-connector", "postgres")),
     Product("dsql_django", "dsql_django.py", ("aurora-dsql-django", "django", "psycopg[binary,pool]")),
     Product(
         "dsql_sqlalchemy", "dsql_sqlalchemy.py", ("aurora-dsql-sqlalchemy", "psycopg[binary,pool]", "psycopg2-binary")

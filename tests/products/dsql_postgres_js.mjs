@@ -1,7 +1,6 @@
 // AWS's connector for postgres.js: transactions with retries, a cursor, and a session over a WebSocket.
 import assert from 'node:assert/strict'
 import { auroraDSQLPostgres, auroraDSQLWsPostgres } from '@aws/aurora-dsql-postgresjs-connector'
-import ws from 'ws'
 
 const sql = auroraDSQLPostgres({
   host: process.env.CLUSTER_ENDPOINT, username: 'admin', ssl: 'verify-full', max: 4, retry: { maxRetries: 100 } })
@@ -18,7 +17,6 @@ await sql.end()
 
 const hasHttpPort = process.env.TARGET !== 'serve'
 if (hasHttpPort) {
-  globalThis.WebSocket ??= ws  // Node.js 20 has none
   const tunnelled = auroraDSQLWsPostgres({ host: process.env.CLUSTER_ENDPOINT, username: 'admin' })
   assert.equal((await tunnelled`SELECT value FROM counter WHERE id = ${1}`)[0].value, 40)
   await tunnelled.end()

@@ -16,7 +16,7 @@ class Owner(Base):
     __tablename__ = "owner"
     id: Mapped[int] = mapped_column(primary_key=True)
     visits: Mapped[int] = mapped_column(default=0)
-    pets: Mapped[list["Pet"]] = relationship()
+    pets: Mapped[list[Pet]] = relationship()
 
 
 class Pet(Base):

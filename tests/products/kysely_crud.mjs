@@ -1,10 +1,8 @@
 // Kysely: its migrator, its introspection, and its query builder with eight concurrent clients.
 import assert from 'node:assert/strict'
 import { Kysely, PostgresDialect, sql } from 'kysely'
+import { Migrator } from 'kysely/migration'
 import pg from 'pg'
-
-// Version 0.29 has moved it. npm installs that version only on Node.js 22 or later.
-const Migrator = (await import('kysely')).Migrator ?? (await import('kysely/migration')).Migrator
 
 const open = () => new Kysely({ dialect: new PostgresDialect({ pool: new pg.Pool({ max: 8 }) }) })
 

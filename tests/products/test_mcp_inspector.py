@@ -21,7 +21,7 @@ from tests.products.products import Product, environment
 from tests.server import Server
 
 INSPECTOR = Product("mcp-inspector", "", ("@modelcontextprotocol/inspector@2",))
-NODE_VERSION_MIN = (22, 19)
+NODE_VERSION_MIN = (26, 0)
 
 
 def has_node() -> bool:
@@ -36,7 +36,7 @@ def has_node() -> bool:
 @pytest.mark.parametrize("transport", ["http", "stdio"])
 def test_the_inspector_does_the_tasks(transport: str, tmp_path: Path) -> None:
     if not has_node():
-        pytest.skip("needs npm and Node.js 22.19 or later")
+        pytest.skip("needs npm and Node.js 26 or later")
     program, config = environment(INSPECTOR) / "node_modules/.bin/mcp-inspector", tmp_path / "servers.json"
 
     def inspect(*arguments: str) -> subprocess.CompletedProcess[str]:

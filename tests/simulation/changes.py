@@ -64,7 +64,7 @@ class ChangeConsumer:
             try:
                 connection = await self._client.connected()
                 await connection.query(f"SELECT pg_replication_slot_advance('consumer', '{format_lsn(self._lsn)}')")
-            except (Gone, Refused):
+            except Gone, Refused:
                 self._client._leave()
             await asyncio.sleep(0.3)
 

@@ -10,7 +10,7 @@ import contextlib
 from collections.abc import Awaitable, Callable
 from itertools import combinations, count
 from random import Random
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from journal.event import Proposal, Verdict, WriteKind
 from journal.runtime.replica import Replica
@@ -32,8 +32,6 @@ WITH_WITNESS = Shape(witness="n3", has_regions=True, good_clocks=True)
 ROUND_TRIPS = (0.08, 0.06, 0.1)
 """Between n1 and n2, n1 and n3, and n2 and n3, in seconds."""
 _WATCH_SECONDS = 0.05
-
-Result = TypeVar("Result")
 
 
 class Commit(NamedTuple):
@@ -151,7 +149,7 @@ class Regions:
         return max(later - earlier for earlier, later in zip(times, times[1:], strict=False))
 
 
-def play(
+def play[Result](
     scenario: Callable[[Regions], Awaitable[Result]],
     seed: int = 1,
     shape: Shape = WITH_WITNESS,

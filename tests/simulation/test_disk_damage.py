@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import cache
 from random import Random
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import pytest
 from msgspec.structs import replace as replace_fields
@@ -37,8 +37,6 @@ from tests.simulation.loop import SimulatedLoop
 from tests.simulation.run import Plan, deterministic_world, run_seed
 from tests.simulation.shape import Shape
 from tests.tiers import seeds, share
-
-Result = TypeVar("Result")
 
 SETTINGS = replace(REPLICA_SETTINGS, event_segment_bytes=22 << 10, raft_segment_bytes=12 << 10, compact_bytes=1 << 20)
 JOURNAL = SETTINGS.directory
@@ -90,7 +88,7 @@ class Stopped:
     seconds: float
 
 
-def simulate(main: Callable[[SimulatedLoop], Awaitable[Result]]) -> Result:
+def simulate[Result](main: Callable[[SimulatedLoop], Awaitable[Result]]) -> Result:
     with deterministic_world(), contextlib.closing(SimulatedLoop(lambda: 0.0005)) as loop:
         return loop.run_until_complete(main(loop), seconds_max=600)
 
@@ -105,7 +103,7 @@ def replica_of(node: SimulatedNode) -> Replica:
     return node.replica
 
 
-async def on(node: SimulatedNode, work: Awaitable[Result]) -> Result:
+async def on[Result](node: SimulatedNode, work: Awaitable[Result]) -> Result:
     result: Result = await node.call(node.cluster.loop.create_task, work)
     return result
 

@@ -39,7 +39,7 @@ async def is_ready(directory: Path) -> bool:
     try:
         picture = await asyncio.to_thread(fetch_node_state, directory / DATA_NAME)
         return bool(msgspec.json.decode(picture)["status"]["ready"])
-    except (ControlError, LookupError, RecursionError, TypeError, ValueError):  # the answer may be forged
+    except ControlError, LookupError, RecursionError, TypeError, ValueError:  # the answer may be forged
         return False
 
 

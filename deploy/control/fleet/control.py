@@ -19,7 +19,6 @@ import sqlite3
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextvars import ContextVar
 from pathlib import Path
-from typing import TypeVar
 
 from deploy.control import machine
 from deploy.control.fleet.links import Links, Unavailable
@@ -50,7 +49,6 @@ _REFRESH = Kind[bool, bool]("refresh")
 _ROWS = Kind[tuple[int, str], list[Row]]("rows")
 
 _base: ContextVar[int] = ContextVar("base")
-Result = TypeVar("Result")
 
 
 class Conflict(Exception):
@@ -141,7 +139,7 @@ class Control:
             hosts = [name for name in self._links.present if name != self._links.name and self.state.is_alone]
         return sorted(filter(self._links.is_up, hosts), key=lambda each: each != self._server)
 
-    async def transact(self, work: Callable[[], Awaitable[Result]]) -> Result:
+    async def transact[Result](self, work: Callable[[], Awaitable[Result]]) -> Result:
         """Run `work` on a current copy, and again whenever its one call of `commit` conflicts.
 
         Raises:

@@ -212,12 +212,12 @@ class Links:
             if not channel.writer.is_closing() and self._refusal(peer_certificate(channel.writer)):
                 channel.close()
 
-    def serve(self, kind: Kind[Body, Result], handler: Callable[[Body], Awaitable[Result]]) -> None:
+    def serve[Body, Result](self, kind: Kind[Body, Result], handler: Callable[[Body], Awaitable[Result]]) -> None:
         """Register the handler of a request. The caller gets its expected errors as `Unavailable`."""
         self._handlers[kind.name] = handler
         self.serve_with_channel(kind, lambda _, body: handler(body))
 
-    def serve_with_channel(
+    def serve_with_channel[Body, Result](
         self, kind: Kind[Body, Result], handler: Callable[[Channel, Body], Awaitable[Result]]
     ) -> None:
         """Do what `serve` does for a handler that must know who is asking. This host cannot `call` it."""
@@ -233,7 +233,7 @@ class Links:
 
         self.endpoint.serve(kind, start)
 
-    async def call(self, name: str, kind: Kind[Body, Result], body: Body) -> Result:
+    async def call[Body, Result](self, name: str, kind: Kind[Body, Result], body: Body) -> Result:
         """Send a request to a host, which may be this one. Raise Unavailable if it fails."""
         if name == self.name:
             try:
@@ -245,7 +245,7 @@ class Links:
             raise Unavailable(f"host {name} is not connected")
         return await call_on(channel, kind, body)
 
-    def broadcast(self, kind: Kind[Body, None], body: Body) -> None:
+    def broadcast[Body](self, kind: Kind[Body, None], body: Body) -> None:
         """Send a message to the other hosts that are connected."""
         for channel in {name: channel for channel, name in self._names.items()}.values():
             channel.send(kind, body)
@@ -359,7 +359,7 @@ def peer_at(address: Address) -> Peer:
     return Peer(LINK, f"{LINK}@{address[0]}", address[1])
 
 
-async def call_on(channel: Channel, kind: Kind[Body, Result], body: Body) -> Result:
+async def call_on[Body, Result](channel: Channel, kind: Kind[Body, Result], body: Body) -> Result:
     """Send a request that `Links.serve` answers. Raise Unavailable if it fails."""
     try:
         async with asyncio.timeout(CALL_SECONDS_MAX):

@@ -149,7 +149,7 @@ class FleetMonitor(Monitor):
                 report.round_trips_ms[region] = round(1000 * (machine.monotonic() - began), 1)
 
         hosts = {host.region: name for name, host in self._state.hosts.items() if self._links.is_up(name)}
-        await asyncio.gather(*map(ping, hosts, hosts.values()))
+        await asyncio.gather(*map(ping, hosts, hosts.values(), strict=False))
         return report
 
     def _problems(self) -> list[str]:

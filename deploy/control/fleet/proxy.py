@@ -251,7 +251,7 @@ class Proxy:
                         sqlstate, text, hint = msgspec.msgpack.decode(refusal)
                         raise SqlError(sqlstate, text, hint=hint)
                 own = closing.enter_context(client.dup())
-            except (OSError, asyncio.IncompleteReadError):
+            except OSError, asyncio.IncompleteReadError:
                 return False
             own.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
             opened = closing.pop_all()

@@ -37,7 +37,7 @@ class Admissions(msgspec.Struct, frozen=True):
         """Return those in a host's directory, or none if the file is missing or damaged."""
         try:
             return msgspec.json.decode((directory / FILE_NAME).read_bytes(), type=cls)
-        except (FileNotFoundError, ValueError):
+        except FileNotFoundError, ValueError:
             return cls()
 
     def write(self, directory: Path) -> None:

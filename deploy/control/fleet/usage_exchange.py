@@ -31,7 +31,7 @@ def exchange_usage(state: State, links: Links, metering: Metering) -> None:
         async def ask(name: str) -> None:
             try:
                 batches.extend(await asyncio.wait_for(links.call(name, _BATCHES, True), GATHER_SECONDS_MAX))
-            except (Unavailable, TimeoutError):
+            except Unavailable, TimeoutError:
                 silent.append(name)
 
         await asyncio.gather(*map(ask, state.hosts))

@@ -16,7 +16,7 @@ import types
 from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Generator, Iterator, Mapping
 from functools import partial
-from typing import Annotated, Any, Protocol, TypeVar
+from typing import Annotated, Any, Protocol
 
 import msgspec
 
@@ -42,7 +42,6 @@ CHANGES_BURST_SECONDS = 1000
 RECOUNT_SECONDS = 1.0
 HINT = "The operator can change that with `boreal fleet quota`."
 
-Result = TypeVar("Result")
 _Count = Annotated[int, msgspec.Meta(ge=0, le=1 << 60)] | None
 
 
@@ -242,7 +241,7 @@ class Accounts:
         return self._address_cpu.delay_seconds(network_of(address)) > ADDRESS_WAIT_SECONDS_MAX
 
     @types.coroutine
-    def metered(
+    def metered[Result](
         self, payer: Callable[[], str | None], work: Awaitable[Result], address: str = ""
     ) -> Generator[Any, Any, Result]:
         """Await `work`, and charge the CPU time of each of its steps on the event loop to the account `payer()`.
@@ -270,7 +269,7 @@ class Accounts:
             except BaseException as error:  # a cancellation belongs to the work
                 resume = partial(steps.throw, error)
 
-    async def compute(self, account: str, work: Callable[[], Result]) -> Result:
+    async def compute[Result](self, account: str, work: Callable[[], Result]) -> Result:
         """Run slow work in a thread, and charge its CPU time to an account.
 
         Each account has at most one piece of work in the thread's queue, so the accounts alternate. Raise

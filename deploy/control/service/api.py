@@ -210,7 +210,7 @@ class _Handler:
             body = await asyncio.wait_for(request.read(), BODY_SECONDS_MAX)
         except web.HTTPRequestEntityTooLarge:
             raise invalid(f"the body is larger than {BODY_BYTES_MAX} bytes", "cannotParse") from None
-        except (OSError, HttpProcessingError, web.RequestPayloadError, RuntimeError):  # the last: the client has left
+        except OSError, HttpProcessingError, web.RequestPayloadError, RuntimeError:  # the last: the client has left
             raise invalid("the body is malformed or did not arrive in time", "cannotParse") from None
 
         # The audit log names the operation that a refused request claims, too.

@@ -54,7 +54,7 @@ def read_outcome(directory: Path, kind: str) -> Outcome:
     """Return the outcome of the latest `backup` or `verification` in a cluster's directory."""
     try:
         return msgspec.json.decode((directory / FOLDER_NAME / f"{kind}.json").read_bytes(), type=Outcome)
-    except (OSError, ValueError):  # the work is simply done again
+    except OSError, ValueError:  # the work is simply done again
         return Outcome()
 
 

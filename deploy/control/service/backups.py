@@ -15,7 +15,7 @@ import logging
 import math
 from collections.abc import Awaitable, Callable, Iterable, Set
 from functools import partial
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 import msgspec
 from msgspec.structs import replace
@@ -70,7 +70,6 @@ _KIND = "backup"
 _REMOVAL = ""
 """The key of the job that removes the backups which have expired or were deleted."""
 _INCOMPLETE = "the cluster was deleted without a last backup, so its last commits may be missing"
-Result = TypeVar("Result")
 
 
 class Backup(msgspec.Struct, order=True, rename="camel"):
@@ -303,7 +302,7 @@ class Backups:
         try:
             self.shares.require_room(record.account)
             await self._scope.require_target(self._scope.group(record.journal_key))
-        except (BorealError, OSError):  # the scheduled backup that follows reports the reason
+        except BorealError, OSError:  # the scheduled backup that follows reports the reason
             self._refused.add(record.identifier)
             return False
         self._refused.discard(record.identifier)
@@ -360,7 +359,7 @@ class Backups:
             await self._take_scheduled(record, is_forced=bool(requested))
             await self._record(record, await self._measure(record) if self._must_measure(record) else None)
 
-    async def _in_folder(self, folder: str, work: Callable[[EncryptingTarget], Result]) -> Result:
+    async def _in_folder[Result](self, folder: str, work: Callable[[EncryptingTarget], Result]) -> Result:
         address = self._address(folder)
         return await machine.in_thread(self._threads, lambda: work(EncryptingTarget(open_target(address))))
 
@@ -465,7 +464,7 @@ class Backups:
             await write_outcome(directory, _KIND, outcome)
         return outcome.error
 
-    async def _with_all_commits(self, record: Cluster, work: Callable[[], Awaitable[Result]]) -> Result | None:
+    async def _with_all_commits[Result](self, record: Cluster, work: Callable[[], Awaitable[Result]]) -> Result | None:
         """Do some work while the member runs and has every acknowledged commit. Return None if it keeps failing."""
         data = self._store.directory(record.identifier) / DATA_NAME
         for attempt in range(ATTEMPTS_MAX):

@@ -39,7 +39,7 @@ NO_WORK: Work = (0.0,) * len(KINDS)
 
 def add_work(first: Work, second: Work) -> Work:
     """Return the sum, without the digits that would only make the records longer."""
-    return tuple([round(each, 9) for each in map(operator.add, first, second)])
+    return tuple([round(each, 9) for each in map(operator.add, first, second, strict=False)])
 
 
 class Batch(msgspec.Struct):

@@ -255,7 +255,7 @@ def _noting_rejection(node: Node, directory: Path) -> Iterator[None]:
         if not isinstance(error, DamagedView | DamagedEntry):  # the next start repairs those
             write_note(directory, DAMAGED_NAME, BY_NODE)
         raise
-    except (DirectoryLost, MemberRemoved):
+    except DirectoryLost, MemberRemoved:
         write_note(directory, LOST_NAME, "")
         if node.replica.events.position == node.journal.position:
             _note_history(node)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Mapping
-from typing import Annotated, Any, Literal, NamedTuple, TypeVar
+from typing import Annotated, Any, Literal, NamedTuple
 
 import msgspec
 from msgspec import Meta
@@ -22,7 +22,6 @@ _TAG_PATTERN = r"^[a-zA-Z0-9_.:/=+\-@ ]*\Z"
 _KINESIS_PATTERN = r"^arn:aws[a-z-]*:kinesis:[a-z0-9-]*:[0-9]{12}:stream/[a-zA-Z0-9_.-]+\Z"
 _ROLE_PATTERN = r"^arn:aws[a-z-]*:iam::[0-9]{12}:role(/[a-zA-Z0-9+=,.@_-]+)+\Z"
 
-Converted = TypeVar("Converted")
 ClusterId = Annotated[str, Meta(pattern=r"^[a-z0-9]{26}\Z")]
 StreamId = ClusterId
 AccountId = Annotated[str, Meta(pattern=r"^[0-9]{12}\Z")]
@@ -96,10 +95,10 @@ POLLED_OPERATIONS: dict[str, Operation] = {}
 BILL_OPERATIONS: dict[str, Operation] = {}
 """The operations that `ledger.py` answers."""
 
-Request = TypeVar("Request", bound=Shape)
 
-
-def route(table: dict[str, Operation], method: str, path: str) -> Callable[[type[Request]], type[Request]]:
+def route[Request: Shape](
+    table: dict[str, Operation], method: str, path: str
+) -> Callable[[type[Request]], type[Request]]:
     """Return a decorator that enters a request class in a table. A GET operation must change nothing."""
 
     def enter(request: type[Request]) -> type[Request]:
@@ -386,7 +385,7 @@ def decode_request(
     return convert(members | dict(path), request, request.__name__, is_strict=method in ("POST", "PUT"))
 
 
-def convert(value: object, wanted: type[Converted], name: str, *, is_strict: bool = False) -> Converted:
+def convert[Converted](value: object, wanted: type[Converted], name: str, *, is_strict: bool = False) -> Converted:
     """Validate a value, or raise ApiError. Unless `is_strict`, strings can stand for numbers and booleans."""
     try:
         return msgspec.convert(value, wanted, strict=is_strict)

@@ -91,7 +91,7 @@ class Monitor(ABC):
 def _fetch(data: Path) -> NodeReport:
     try:
         return msgspec.json.decode(fetch_node_state(data)[:NODE_BYTES_MAX], type=NodeReport)
-    except (ControlError, OSError):  # their messages name the host's directories
+    except ControlError, OSError:  # their messages name the host's directories
         return NodeReport(problem="its node is starting or stopping")
-    except (ValueError, RecursionError):  # a tenant may have taken over the process
+    except ValueError, RecursionError:  # a tenant may have taken over the process
         return NodeReport(problem="its node's status is invalid or too large")

@@ -89,7 +89,7 @@ class QuotaAgent:
             work = totals.compute_dpu, totals.read_dpu, totals.write_dpu, totals.multi_region_write_dpu, streamed
             state = Metered(self._size, len(listener.connections), self._temporary_bytes)
         if (state, work) != (self._sent, self._work):
-            added = tuple([max(each, 0.0) for each in map(operator.sub, work, self._work)])
+            added = tuple([max(each, 0.0) for each in map(operator.sub, work, self._work, strict=False)])
             size = state.size if state.size != self._sent.size else None
             self._channel.send(Metered(size, state.connection_count, state.temporary_bytes, added))
             self._sent, self._work = state, work

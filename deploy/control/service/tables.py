@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
 import msgspec
 
@@ -22,7 +22,7 @@ Changes = dict[tuple[str, str], Any]
 
 
 @dataclass(frozen=True)
-class Table(Generic[Record]):
+class Table[Record]:
     """A kind of record. Its name is stored, and has no slash."""
 
     name: str
@@ -32,7 +32,7 @@ class Table(Generic[Record]):
 class Tables(Protocol):
     """The fleet's `Control`, whose waiting methods raise Unavailable if there is no quorum."""
 
-    def read(self, table: Table[Record]) -> Mapping[str, Record]:
+    def read[Record](self, table: Table[Record]) -> Mapping[str, Record]:
         """Return this host's copy of a table, by name."""
 
     async def refresh(self) -> None:
@@ -53,7 +53,7 @@ class TableCache:
         self._types: dict[str, type] = {}
         self._records: defaultdict[str, dict[str, Any]] = defaultdict(dict)
 
-    def read(self, table: Table[Record]) -> Mapping[str, Record]:
+    def read[Record](self, table: Table[Record]) -> Mapping[str, Record]:
         """Return a table's records by name."""
         records = self._records[table.name]
         if table.name not in self._types:

@@ -105,7 +105,7 @@ def read_wake_time(directory: Path) -> float | None:
         return float((directory / NAME).read_bytes())
     except FileNotFoundError:
         return None
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 0.0
 
 
@@ -124,7 +124,7 @@ def read_position(directory: Path) -> int | None:
     """Return the position of a node that has stopped cleanly, or None if it runs or the position is unknown."""
     try:
         return None if read_wake_time(directory) == 0 else int((directory / POSITION_NAME).read_bytes())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 
@@ -144,7 +144,7 @@ def read_history(directory: Path) -> HistoryNote | None:
     try:
         position, lsn, term, index, digest = map(int, (directory / HISTORY_NAME).read_bytes().split(b"."))
         note = HistoryNote(ChainEnd(position, lsn, digest.to_bytes(HASH_BYTES)), (term, index))
-    except (OSError, OverflowError, ValueError):
+    except OSError, OverflowError, ValueError:
         return None
     return note if max(position, lsn, term, index) < 1 << 63 else None  # it may be forged
 
@@ -153,7 +153,7 @@ def read_erasure(directory: Path) -> int:
     """Return the timestamp (µs) before which the cluster's history must be erased, or 0."""
     try:
         return min(int((directory / ERASURE_NAME).read_bytes()), 1 << 62)  # it may be forged
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 0
 
 
@@ -169,7 +169,7 @@ def read_scrub(directory: Path) -> ScrubNote:
         fields = (directory / SCRUB_NAME).read_bytes().split(b".")
         times, flags = (dict(zip(PLACES, fields[start::2], strict=True)) for start in (0, 1))
         read_at = {place: min(int(text), 1 << 35) for place, text in times.items() if text}  # it may be forged
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ScrubNote()
     return ScrubNote(read_at, tuple(place for place, flag in flags.items() if flag == b"1"))
 

@@ -461,7 +461,7 @@ def read_control_file(directory: Path) -> ControlFile:
         # An isolated cluster may have put a link, a pipe or a huge file there.
         with open(directory / FILE, "rb", opener=lambda path, _: os.open(path, os.O_NOFOLLOW | os.O_NONBLOCK)) as file:
             return msgspec.json.decode(file.read(FILE_BYTES_MAX) or b"", type=ControlFile)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         raise NoNode(directory) from None
     except (OSError, ValueError, RecursionError) as error:
         raise NodeStateError(f"could not read {directory / FILE}: {error}") from error
@@ -511,7 +511,7 @@ def _post(directory: Path, path: str, order: msgspec.Struct, seconds_max: float)
         if response.status != 200:
             try:
                 reason = msgspec.json.decode(body.read(), type=ControlAnswer).error
-            except (ValueError, RecursionError):
+            except ValueError, RecursionError:
                 reason = f"{response.status} {response.reason}"
             raise (NodeStateError if isinstance(order, MemberOrder | LeaderOrder) else ControlError)(reason)
         yield body

@@ -11,7 +11,6 @@ import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 from aiohttp import web
@@ -49,8 +48,6 @@ FREE_SECONDS_MAX = 3.0
 ALONE = "this node is not a member of a cluster"
 NO_JOURNAL = "gateways and storage nodes are not members; run this command on a member's host"
 _LENT_POLL_SECONDS = 0.2
-
-Order = TypeVar("Order", bound=msgspec.Struct)
 
 
 class AdminHandlers:
@@ -285,7 +282,7 @@ class AdminHandlers:
             await asyncio.sleep(_LENT_POLL_SECONDS)
         return response
 
-    async def _decode_request(self, request: web.Request, kind: type[Order]) -> Order:
+    async def _decode_request[Order: msgspec.Struct](self, request: web.Request, kind: type[Order]) -> Order:
         """Authenticate and decode a request. Respond with 401 for a wrong token and 400 for an invalid body."""
         given = request.headers.get("Authorization", "")
         if not hmac.compare_digest(given.encode(), f"Bearer {self._control.token}".encode()):

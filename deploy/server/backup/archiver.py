@@ -311,7 +311,7 @@ class Archiver:
         try:
             target = self._open_target()
             return (yield from self._scrub(target)) + self._describe_unusable_key(target)
-        except (BorealError, OSError):
+        except BorealError, OSError:
             self._has_scrub_failed = True
             raise
 

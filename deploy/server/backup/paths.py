@@ -14,7 +14,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TypeVar
 
 from deploy.server.backup.encryption import EncryptingTarget
 from deploy.server.backup.listing import Listing, read_listing
@@ -25,10 +24,9 @@ from deploy.server.backup.target import BackupError, DamagedObject, NoPath, Unre
 logger = logging.getLogger(__name__)
 
 MESSAGES_MAX = 5
-Result = TypeVar("Result")
 
 
-def try_paths(target: EncryptingTarget, point: RestorePoint, attempt: Callable[[Listing], Result]) -> Result:
+def try_paths[Result](target: EncryptingTarget, point: RestorePoint, attempt: Callable[[Listing], Result]) -> Result:
     """Call `attempt` with what is left of the backup until it succeeds. It must start from scratch each time.
 
     Raises:

@@ -7,7 +7,7 @@ import shutil
 from collections.abc import Callable, Generator, Iterator
 from contextlib import closing
 from pathlib import Path
-from typing import BinaryIO, TypeVar
+from typing import BinaryIO
 
 from deploy.server.backup.encryption import EncryptingTarget
 from deploy.server.backup.listing import EVENTS, Base, Segment, chain_to, covers, read_listing
@@ -24,10 +24,8 @@ from storage.view import StorageView
 
 logger = logging.getLogger(__name__)
 
-Element = TypeVar("Element")
 
-
-def read_chain(
+def read_chain[Element](
     target: EncryptingTarget,
     chain: list[Segment],
     last: int,

@@ -259,7 +259,7 @@ def _download_part(target: EncryptingTarget, part: Part, path: Path, progress: P
     """
     try:
         return download_view(target, part.base, part.bounds, path, progress)
-    except (Unreadable, DamagedObject):
+    except Unreadable, DamagedObject:
         shutil.rmtree(path)
     rebuild_view(target, part.bounds, path, part.base.position, part.base.position)
     return StorageView(path, bounds=part.bounds, cache_bytes=CACHE_BYTES)
@@ -388,7 +388,7 @@ def read_events(
         for byte_count in read_chain(target, segments, max(last, segments[0].first), folder, read, position):
             done += byte_count
             progress("events", min(done, total), total)
-    except (Unreadable, DamagedObject):
+    except Unreadable, DamagedObject:
         if reader is not None:
             reader.log.abandon()
         raise

@@ -59,7 +59,7 @@ def next_segment(
             end, end_bytes = found.place, byte_count
             if through is not None and end.position >= through:
                 break
-    except (CorruptData, Removed):
+    except CorruptData, Removed:
         if end is begin:
             raise
     if end.position == begin.position:

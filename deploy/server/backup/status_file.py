@@ -96,5 +96,5 @@ def read_record(directory: Path) -> BackupRecord | None:
     """Return the status of the last backup, or None if the status file is missing or unreadable."""
     try:
         return msgspec.json.decode((directory / FILE).read_bytes(), type=BackupRecord)
-    except (OSError, msgspec.MsgspecError):
+    except OSError, msgspec.MsgspecError:
         return None

@@ -5,14 +5,11 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Generator, Iterable, Iterator
-from typing import TypeVar
 
 from deploy.server.backup.target import BackupError
 
 STEP_SECONDS = 0.0005
 PAUSE_SECONDS = 0.001
-Element = TypeVar("Element")
-Result = TypeVar("Result")
 
 
 class PacedThread(threading.Thread):
@@ -28,7 +25,7 @@ class PacedThread(threading.Thread):
         self.stepped_at = time.monotonic()
 
 
-def finish(steps: Generator[None, None, Result]) -> Result:
+def finish[Result](steps: Generator[None, None, Result]) -> Result:
     """Run work that yields between its steps, like `paced`, and return its result."""
     results: list[Result] = []
 
@@ -40,7 +37,7 @@ def finish(steps: Generator[None, None, Result]) -> Result:
     return results[0]
 
 
-def paced(elements: Iterable[Element]) -> Iterator[Element]:
+def paced[Element](elements: Iterable[Element]) -> Iterator[Element]:
     """Iterate with pauses in a `PacedThread`, and at full speed in any other."""
     thread = threading.current_thread()
     if not isinstance(thread, PacedThread):

@@ -81,7 +81,7 @@ def load_finished(directory: Path) -> Report:
     """Return the last erasure that was finished in a data directory. If the record is lost, the work is repeated."""
     try:
         return msgspec.json.decode((directory / ERASED_NAME).read_bytes(), type=Report)
-    except (FileNotFoundError, msgspec.MsgspecError):
+    except FileNotFoundError, msgspec.MsgspecError:
         return Report()
 
 

@@ -442,7 +442,7 @@ class Retention:
             await self._keeper.compact_now()
         return replica.log.first_sequence >= sequence
 
-    async def erase_events(self, before_us: int) -> AsyncGenerator[str, None]:
+    async def erase_events(self, before_us: int) -> AsyncGenerator[str]:
         """Remove the events from before a timestamp (µs), and all present Raft entries. Raises OSError.
 
         The generator yields what it is waiting for, and the caller should then pause.
@@ -453,7 +453,7 @@ class Retention:
         while not await self._compact_sealed():
             yield "a large transaction to end, or a quorum"
 
-    async def erase_base(self, before_us: int) -> AsyncGenerator[str, None]:
+    async def erase_base(self, before_us: int) -> AsyncGenerator[str]:
         """Erase the base snapshot like `erase_view`, after `erase_events` and after the node's own storage view."""
         while self._view is not None and self._path.exists():
             if self._base_lock.locked():

@@ -20,7 +20,7 @@ from collections.abc import Callable, Coroutine, Generator, Iterable
 from concurrent.futures import Future, wait
 from contextlib import closing
 from pathlib import Path
-from typing import Any, Literal, TypeVar, get_args
+from typing import Any, Literal, get_args
 
 import msgspec
 from msgspec.structs import replace
@@ -32,7 +32,6 @@ logger = logging.getLogger(__name__)
 
 Place = Literal["tables", "journal", "archive"]
 Pass = Generator[None, None, list[str]]
-Result = TypeVar("Result")
 
 PLACES: tuple[Place, ...] = get_args(Place)
 FILE = "scrub.json"
@@ -78,7 +77,7 @@ def load_places(directory: Path) -> dict[Place, PlaceStatus]:
         return {
             each.place: each for each in msgspec.json.decode((directory / FILE).read_bytes(), type=list[PlaceStatus])
         }
-    except (OSError, ValueError):  # every place is then due
+    except OSError, ValueError:  # every place is then due
         return {}
 
 
@@ -143,7 +142,7 @@ class Scrubber:
             self._interrupt.set()
             self._changed.set()
 
-    def on_loop(self, work: Coroutine[Any, Any, Result]) -> Generator[None, None, Result]:
+    def on_loop[Result](self, work: Coroutine[Any, Any, Result]) -> Generator[None, None, Result]:
         """Run a coroutine on the node's event loop, for a pass: `result = yield from scrubber.on_loop(work())`.
 
         The coroutine must pace itself. Its exception is raised in the pass, and it is canceled if the node stops.

@@ -16,6 +16,8 @@ import signal
 import time
 from pathlib import Path
 
+from journal import system
+
 SIGNAL = signal.SIGUSR2
 NAME = "boreal-stacks"
 SAMPLE_COUNT = 3
@@ -31,9 +33,11 @@ class NoStacks(Exception):
 
 def install_handler() -> None:
     """Make this process dump its stacks on `SIGNAL`. Do nothing if memfd is unavailable or forbidden."""
+    if not system.IS_LINUX:
+        return
     try:
-        file = os.memfd_create(NAME)
-    except (AttributeError, OSError):
+        file = system.open_memory(NAME)
+    except OSError:
         return
     fcntl.fcntl(file, fcntl.F_SETFL, os.O_APPEND)  # always write at the end, even after a reader truncates the file
     faulthandler.register(SIGNAL, file=file, all_threads=True)

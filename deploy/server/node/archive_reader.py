@@ -143,7 +143,7 @@ class ArchiveReader:
                     for record in records:
                         require_room(folder)
                         log.append_record(f"{target}/{segment.name}", record.kind, 0, record.payload)
-            except (Unreadable, DamagedObject):
+            except Unreadable, DamagedObject:
                 if log is None or log.open_part or not _has(log, key, value):  # the damage may follow the event
                     raise
             del log.committed_ids  # its reference cycle would keep the files until a garbage collection

@@ -14,7 +14,6 @@ import math
 from collections.abc import Callable, Collection, Sequence
 from datetime import datetime
 from pathlib import Path
-from typing import TypeVar
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 
@@ -33,8 +32,6 @@ from journal.process_time import trusted_time
 from storage.view import StorageView
 
 log = logging.getLogger(__name__)
-
-Entry = TypeVar("Entry", AccessRule, NameMapping)
 
 
 class CatalogRoles:
@@ -196,7 +193,9 @@ def _iam(config: Config, peers: tuple[PeerEndpoint, ...]) -> IamVerifier:
     )
 
 
-def _read(file: str, parse: Callable[[str], list[Entry | FaultyLine]]) -> list[Entry | FaultyLine]:
+def _read[Entry: (AccessRule, NameMapping)](
+    file: str, parse: Callable[[str], list[Entry | FaultyLine]]
+) -> list[Entry | FaultyLine]:
     try:
         with Path(file).open("rb") as opened:
             content = opened.read(FILE_BYTES_MAX + 1)
@@ -207,7 +206,7 @@ def _read(file: str, parse: Callable[[str], list[Entry | FaultyLine]]) -> list[E
         return [FaultyLine(0, str(error))]
 
 
-def _require_valid(source: str, entries: Sequence[Entry | FaultyLine]) -> list[Entry]:
+def _require_valid[Entry: (AccessRule, NameMapping)](source: str, entries: Sequence[Entry | FaultyLine]) -> list[Entry]:
     """Return the entries, or raise ConfigError for the first invalid line."""
     found: list[Entry] = []
     for entry in entries:

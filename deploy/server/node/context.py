@@ -113,7 +113,7 @@ async def keep_running(work: Callable[[], Coroutine[Any, Any, None]]) -> None:
     while True:
         try:
             return await work()
-        except (BorealError, OSError):
+        except BorealError, OSError:
             raise
         except Exception:
             logging.getLogger(__name__).exception("a background task failed with an internal error")

@@ -63,7 +63,7 @@ _SLOTS = "replication slots or webhooks that have not confirmed older changes"
 
 logger = logging.getLogger(__name__)
 
-Step = AsyncGenerator[str, None]
+Step = AsyncGenerator[str]
 """Does some work, and yields what it is waiting for."""
 
 
@@ -225,7 +225,7 @@ def _may_have_files(directory: Path) -> bool:
         return any(directory.iterdir())
     except PermissionError:
         return True
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return False
 
 

@@ -208,7 +208,7 @@ class Member(JournalPart):
             try:
                 with closing(await endpoint.connect(peer)) as channel:
                     await fetch_range(channel, bounds, path)
-            except (ConnectionError, TimeoutError, RangeUnavailable):
+            except ConnectionError, TimeoutError, RangeUnavailable:
                 if time.monotonic() > deadline:
                     raise
                 await asyncio.sleep(5 * _POLL_SECONDS)
@@ -448,7 +448,7 @@ def _refuse_member_directory(disk: Disk, directory: Path) -> None:
     """Raise ConfigError if a single node starts on a member's directory, where it might commit without its peers."""
     try:
         peers = known_peers(disk, str(directory / "journal"))
-    except (OSError, CorruptData):
+    except OSError, CorruptData:
         return  # The directory is new, or the journal's recovery repairs or reports the file.
     if not peers:
         return

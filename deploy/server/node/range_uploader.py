@@ -18,7 +18,6 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from deploy.server.backup.archive import open_archive
 from deploy.server.backup.create import decode_mark, read_through
@@ -48,7 +47,6 @@ TRANSFER_SECONDS_MAX = 1200.0
 """The limit for one listing or one object, which show no progress. A bucket's client notices a stall much sooner."""
 POLL_SECONDS = 0.05
 WATCH_SECONDS = 1.0
-Result = TypeVar("Result")
 
 
 class RangeUploader:
@@ -169,7 +167,7 @@ class RangeUploader:
             raise RangeUnavailable(f"it has no replica that has reached position {request.position_min}")
         return view
 
-    async def _in_thread(self, work: Callable[[], Result], stall_seconds: float) -> Result:
+    async def _in_thread[Result](self, work: Callable[[], Result], stall_seconds: float) -> Result:
         """Run blocking work in a paced thread. Raise BackupError when that has taken no step for `stall_seconds`."""
 
         def run() -> None:

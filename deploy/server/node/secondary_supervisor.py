@@ -41,6 +41,7 @@ from deploy.server.node.secondary_tables import WholeView
 from deploy.server.node.sql_part import SqlPart
 from frontend.offload.channel import PICKLE
 from frontend.offload.child_process import ChildProcess
+from journal import system
 from journal.configuration import Peer
 from journal.errors import BorealError
 from storage.encoding.versions import DamagedView
@@ -122,7 +123,7 @@ class SecondaryProcesses:
             WholeView(journal, self._shared)
 
     def _new_memory(self, size_bytes: int) -> Path:
-        descriptor = os.memfd_create("secondary processes")
+        descriptor = system.open_memory("secondary processes")
         self._context.closing.callback(os.close, descriptor)
         os.ftruncate(descriptor, size_bytes)
         return Path(f"/proc/{os.getpid()}/fd/{descriptor}")

@@ -249,7 +249,7 @@ def _follow(taker: BackupWriter, seconds: float, note: Callable[[], None]) -> No
                 if not taker.has_only_leases(0):
                     taker.advance()
                 bases.poll(taker)
-        except (OtherHistory, OtherRecipients):
+        except OtherHistory, OtherRecipients:
             raise
         except (BackupError, CorruptData, OSError) as error:  # the node repairs a damaged record of its journal
             if is_last:

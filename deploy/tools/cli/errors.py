@@ -297,7 +297,7 @@ def report_errors(command: click.Command) -> None:
     def reporting(**parameters: Any) -> None:
         try:
             run(**parameters)
-        except (click.ClickException, click.Abort, BrokenPipeError):
+        except click.ClickException, click.Abort, BrokenPipeError:
             raise  # click reports these itself, and exits silently if standard output was closed
         except Exception as error:
             raise _failure(error) from error

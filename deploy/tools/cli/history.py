@@ -173,7 +173,7 @@ def _parse_time(text: str) -> int | Literal["now"]:
         return "now"
     try:
         time_us = (datetime.fromisoformat(text) - datetime.fromtimestamp(0, UTC)) // timedelta(microseconds=1)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         time_us = 0
     if time_us <= 0:
         raise click.UsageError(f"--before {text}: write `now`, or a time with a zone, such as 2026-01-31T12:00:00Z")

@@ -6,17 +6,15 @@ import os
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
 from deploy.server import confinement
 from deploy.tools.cli.errors import CommandError
 
-Command = TypeVar("Command", bound=Callable[..., Any])
 
-
-def option(*names: str, **attributes: Any) -> Callable[[Command], Command]:
+def option[Command: Callable[..., Any]](*names: str, **attributes: Any) -> Callable[[Command], Command]:
     """Declare an option as `click.option` does, and show its default in the help."""
     if "--data" in names:
         attributes.setdefault("callback", lambda _context, _option, data: become_account(data))

@@ -9,7 +9,7 @@ import sys
 from collections.abc import Callable, Sequence
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Any, BinaryIO, NoReturn, TypeVar
+from typing import Any, BinaryIO, NoReturn
 
 import click
 
@@ -32,10 +32,8 @@ _CONNECTION_OPTIONS = (
     directory_option("--socket", help="Directory of the node's Unix socket."),
 )
 
-Command = TypeVar("Command", bound=Callable[..., None])
 
-
-def connection_options(command: Command) -> Command:
+def connection_options[Command: Callable[..., None]](command: Command) -> Command:
     """Add the options that `find_target` takes to a command."""
     for option in reversed(_CONNECTION_OPTIONS):
         command = option(command)

@@ -142,7 +142,7 @@ class ProgressStore:
         try:
             if not self._target.execute(fence).rowcount:
                 raise Replaced
-        except (UndefinedTable, InvalidSchemaName):
+        except UndefinedTable, InvalidSchemaName:
             raise Replaced from None
 
     @contextmanager

@@ -19,7 +19,7 @@ class Checksum(NamedTuple):
     total: int
 
 
-def read_batches(session: Session, copy_out: str, batch_bytes: int) -> Generator[bytearray, None, None]:
+def read_batches(session: Session, copy_out: str, batch_bytes: int) -> Generator[bytearray]:
     """Yield the output of a COPY in batches of whole rows. A batch exceeds `batch_bytes` by less than one row."""
     batch = bytearray()
     with session.cursor().copy(copy_out) as rows:

@@ -101,7 +101,7 @@ def default_settings(conninfo: str) -> dict[str, str]:
         for name in (*_FORMAT_SETTINGS, "default_text_search_config", *column(session, _CUSTOM_SETTINGS)):
             try:
                 found[name] = value(session, f"SELECT current_setting({literal(name)})")
-            except (errors.InsufficientPrivilege, errors.UndefinedObject):
+            except errors.InsufficientPrivilege, errors.UndefinedObject:
                 continue  # It belongs to an extension, and not to the application.
         return found
 
@@ -112,7 +112,7 @@ def adopt_settings(target: Session, settings: dict[str, str]) -> list[str]:
     for name, setting in settings.items():
         try:
             target.execute(f"SELECT set_config({literal(name)}, {literal(setting)}, false)")
-        except (psycopg.DataError, psycopg.NotSupportedError, psycopg.ProgrammingError):
+        except psycopg.DataError, psycopg.NotSupportedError, psycopg.ProgrammingError:
             refused.append(name)
     formats = {name: settings[name] for name in _FORMAT_SETTINGS if name not in refused}
     target.execute(f"SET {_SAVED} = {literal(json.dumps(formats))}")

@@ -24,7 +24,6 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
-from typing import TypeVar
 
 import gevent
 import psycopg
@@ -41,7 +40,6 @@ SESSION_SECONDS_MAX = 600.0
 UNAVAILABLE_SECONDS_MAX = 30.0
 """How long those steps wait for any place to answer, as during an election."""
 COLUMN_WIDTH = 44
-Result = TypeVar("Result")
 
 
 @dataclass
@@ -97,7 +95,7 @@ class Run:
             yield connection
             connection.commit()
 
-    def where_available(self, work: Callable[[Place], Result], *, is_once: bool = False) -> dict[str, Result]:
+    def where_available[Result](self, work: Callable[[Place], Result], *, is_once: bool = False) -> dict[str, Result]:
         """Run `work` in each place, or until it succeeds once. Skip the places that fail, and exit if all do."""
         deadline, found = time.monotonic() + UNAVAILABLE_SECONDS_MAX, {}
         while True:

@@ -350,7 +350,7 @@ def _with_limit(sql: str, row_count: int) -> str:
         return sql
     try:
         tree = sqlglot.parse_one(text, read="postgres")
-    except (sqlglot.errors.SqlglotError, RecursionError):  # The node decides whether it is valid.
+    except sqlglot.errors.SqlglotError, RecursionError:  # The node decides whether it is valid.
         return sql
     is_unlimited = isinstance(tree, exp.Select | exp.SetOperation) and tree.args.get("limit") is None
     return f"{text}\nLIMIT {row_count}" if is_unlimited else sql

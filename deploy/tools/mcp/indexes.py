@@ -125,7 +125,7 @@ def suggest_indexes(
             try:
                 index, proof = _best_index(call, _Trial(session, each.get("role")), str(each["query"]))
                 proofs[index].append(each | proof)
-            except (SqlglotError, RecursionError):
+            except SqlglotError, RecursionError:
                 unimproved.append(each | {"reason": "The statement is outside the SQL that this tool can analyze."})
             except Failure as failure:
                 unimproved.append(each | {"reason": str(failure), **failure.facts})

@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from dataclasses import replace
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from frontend.builtin.registry import IDENTITY_VALUE
 from frontend.errors import SqlError
@@ -403,11 +403,8 @@ def _converter(kind: str, oid: int) -> Callable[[Any, int, Context], Any] | None
 
 _AS_WRITTEN = frozenset({oids.TEXT, oids.VARCHAR, oids.UNKNOWN, oids.CSTRING, oids.BPCHAR})
 
-Key = TypeVar("Key", bound=Hashable)
-Value = TypeVar("Value")
 
-
-class BoundedCache(Generic[Key, Value]):
+class BoundedCache[Key: Hashable, Value]:
     """A cache that evicts its oldest half when full, so that a lookup costs no more than a dict lookup.
 
     Args:

@@ -177,7 +177,7 @@ def _evaluated(values: Callable[[ExecutionState], Sequence[Any]], state: Executi
     """Return the values of a probe's arguments, or None on an error, which only the statement may raise."""
     try:
         return values(state)
-    except (SqlError, ValueTooLarge):
+    except SqlError, ValueTooLarge:
         return None
 
 

@@ -120,7 +120,7 @@ def run_deferred(client: Client, node: ast.CreateIndex, arguments: Arguments) ->
     """
     environment = SessionEnvironment(client, arguments, locks_changes=False)
 
-    def define(report: DdlReport | None) -> Generator[Signal, None, None]:
+    def define(report: DdlReport | None) -> Generator[Signal]:
         environment.submitted.clear()
         yield from execute_ddl(client, node, environment, report)
         for job in environment.submitted:
@@ -148,7 +148,7 @@ def _define(
     return (yield from triggers.run(define))
 
 
-def _lock_table_with_backoff(client: Client, node: Concurrent) -> Generator[Signal, None, None]:
+def _lock_table_with_backoff(client: Client, node: Concurrent) -> Generator[Signal]:
     """Lock the table against writers without stalling them for long.
 
     An open transaction can hold the table for a long time, and new writers would queue behind this request. The request
@@ -190,7 +190,7 @@ def _nothing() -> None:
     """Ignore the wake-up for a granted lock; the session polls for it shortly afterward."""
 
 
-def until_over(client: Client, job: Job) -> Generator[Signal, None, None]:
+def until_over(client: Client, job: Job) -> Generator[Signal]:
     """Wait for a job as `wait_for` does, and cancel it if the statement is canceled."""
     awaited = client.services.index_builds.awaited
     awaited[process_id := client.connection.startup.process_id] = job.index
@@ -216,7 +216,7 @@ def _has_completed(client: Client, job: Job) -> Generator[float, None, bool]:
     raise SqlError("40003", f"job {job.job_id} has not stopped yet", hint="Check its status in sys.jobs.")
 
 
-def wait_for(client: Client, find: Callable[[], Job | None]) -> Generator[float, None, None]:
+def wait_for(client: Client, find: Callable[[], Job | None]) -> Generator[float]:
     """Wait until the job that `find` returns has ended, yielding the seconds to sleep between polls.
 
     Raises:

@@ -433,7 +433,7 @@ class _Inserter:
             self._events.is_shared = True
             self._firing = Triggers(self._target, "INSERT").begin(self._client.runner.execution(()), self._events)
 
-    def insert(self, rows: Sequence[Row], decoder: Decoder[Row], start: int) -> Generator[Signal, None, None]:
+    def insert(self, rows: Sequence[Row], decoder: Decoder[Row], start: int) -> Generator[Signal]:
         """Insert decoded rows. Errors report the input line and column."""
         if self._writer is not None and (yield from self._with_lock_wait(partial(self._insert_batch, rows))):
             return
@@ -585,7 +585,7 @@ class _Inserter:
             if field is not None and field is not COPY_DEFAULT
         )
 
-    def insert_large(self, fields: Row, decoder: Decoder[Row], number: int) -> Generator[Signal, None, None]:
+    def insert_large(self, fields: Row, decoder: Decoder[Row], number: int) -> Generator[Signal]:
         """Insert a row whose fields are parsed in a forked worker, because C calls cannot be preempted."""
 
         def read() -> Generator[Signal, None, Row]:
@@ -619,7 +619,7 @@ class _Inserter:
             self._references.add(made)
         return True
 
-    def finish(self) -> Generator[Signal, None, None]:
+    def finish(self) -> Generator[Signal]:
         """Check the foreign keys of all rows inserted in bulk, or run the queue. Call this after the last row."""
         client, references, events = self._client, self._references, self._events
         if events is not None:
@@ -630,7 +630,7 @@ class _Inserter:
         if references is None:
             return
 
-        def attempt() -> Generator[Signal, None, None]:
+        def attempt() -> Generator[Signal]:
             self._require_same_definitions()
             for _ in references.finish(client.runner.execution(())):
                 yield TICK
@@ -796,7 +796,7 @@ def _copy_rows(client: Client, node: ast.Copy, query: ast.Statement) -> Generato
 
     unbounded = [] if as_stored else [itemgetter(n) for n, column in enumerate(columns) if not is_short(column.type)]
 
-    def send(rows: list[Any]) -> Generator[Signal, None, None]:
+    def send(rows: list[Any]) -> Generator[Signal]:
         # Rows are encoded many at a time, and all their fields can share one large value.
         if sum([value_bytes([*map(field, rows)]) for field in unbounded]) <= UNISOLATED_BYTES_MAX:
             yield from client.replies.send_rows(encode, rows)

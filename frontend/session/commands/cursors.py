@@ -37,7 +37,7 @@ def find(client: Client, name: str) -> Portal:
     return portal
 
 
-def declare(client: Client, node: ast.DeclareCursor, arguments: Arguments) -> Generator[Signal, None, None]:
+def declare(client: Client, node: ast.DeclareCursor, arguments: Arguments) -> Generator[Signal]:
     """Run DECLARE name CURSOR FOR query.
 
     Raises:
@@ -103,17 +103,17 @@ def _check_locking(node: ast.DeclareCursor, query: ast.Statement) -> None:
             raise SqlError(sqlstate, message, detail=f"{kind} cursors must be READ ONLY.")
 
 
-def start_bound(client: Client, portal: Portal, row_count: int) -> Generator[Signal, None, None]:
+def start_bound(client: Client, portal: Portal, row_count: int) -> Generator[Signal]:
     """Start the plan of a portal that Bind has created, for a first request of `row_count` rows (0 for all)."""
 
-    def attempt() -> Generator[Signal, None, None]:
+    def attempt() -> Generator[Signal]:
         client.block.current()  # The plan must be for the snapshot's schema.
         portal.planned = plan_of(client, portal)
         yield from client.portals.start(portal)
 
     try:
         yield from client.runner.execute(attempt)
-    except (Exception, Interrupted):
+    except Exception, Interrupted:
         portal.failed = True  # After ROLLBACK TO, the plan would continue without its first writes.
         portal.close()
         raise

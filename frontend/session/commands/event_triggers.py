@@ -45,7 +45,7 @@ class EventTriggers:
         is_reported = self.tag and any(each.event != "ddl_command_start" for each in enabled)
         self._report = DdlReport() if is_reported else None
 
-    def execute(self, attempt: Attempt[Value]) -> Generator[Signal, None, Value]:
+    def execute[Value](self, attempt: Attempt[Value]) -> Generator[Signal, None, Value]:
         """Run the statement between its triggers, and return the result of `attempt`, which fills a report."""
         client, block = self._client, self._client.block
 
@@ -61,11 +61,11 @@ class EventTriggers:
         client.portals.savepoint_released(len(block.savepoints))
         return result
 
-    def start(self) -> Generator[Signal, None, None]:
+    def start(self) -> Generator[Signal]:
         """Fire ddl_command_start."""
         yield from self._as_statement([DdlEvent("ddl_command_start", self.tag, self._report and DdlReport())])
 
-    def run(self, attempt: Attempt[Value]) -> Generator[Signal, None, Value]:
+    def run[Value](self, attempt: Attempt[Value]) -> Generator[Signal, None, Value]:
         """Run the statement itself."""
 
         def reporting() -> Generator[Signal, None, Value]:
@@ -76,7 +76,7 @@ class EventTriggers:
         result: Value = yield from self._client.runner.execute(reporting)
         return result
 
-    def end(self) -> Generator[Signal, None, None]:
+    def end(self) -> Generator[Signal]:
         """Fire the triggers that follow the statement."""
         if (report := self._report) is not None:
             names = ["sql_drop"] * (report.dropped is not None) + ["ddl_command_end"]
@@ -90,7 +90,7 @@ class EventTriggers:
     def _fire_rewrites(self) -> None:
         self._fire(self._rewrites())
 
-    def _as_statement(self, events: list[DdlEvent]) -> Generator[Signal, None, None]:
+    def _as_statement(self, events: list[DdlEvent]) -> Generator[Signal]:
         client = self._client
         if self.tag and any(map(self._functions, events)):
             yield from client.runner.execute(partial(routines.as_steps, partial(self._fire, events)))

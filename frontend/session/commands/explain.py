@@ -158,7 +158,7 @@ def _remote_waits(client: Client, round_trips_count: int) -> dict[str, Any]:
     return entries
 
 
-def _steps(planned: PlannedStatement, state: ExecutionState, plans: list[CompiledPlan]) -> Generator[Any, None, None]:
+def _steps(planned: PlannedStatement, state: ExecutionState, plans: list[CompiledPlan]) -> Generator[Any]:
     """Run `plans[0]`, and replace it if the rows come from another plan, which uses columns."""
     if planned.columnar is None:
         yield from plans[0].run(state)
@@ -166,7 +166,7 @@ def _steps(planned: PlannedStatement, state: ExecutionState, plans: list[Compile
         plans[0] = yield from planned.columnar.steps(state, plans[0])
 
 
-def _counting_waits(steps: Generator[Any, None, None], waits: list[int]) -> Iterator[Any]:
+def _counting_waits(steps: Generator[Any], waits: list[int]) -> Iterator[Any]:
     """Yield the steps, and add their waits for storage nodes to `waits[0]`. Each step may run on another greenlet."""
     with closing(steps):
         before = own_waits_count()

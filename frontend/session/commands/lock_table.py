@@ -66,7 +66,7 @@ def tables_of(
 
 def lock_tables(
     client: Client, tables: Sequence[Table | View], keywords: str, *, waits: bool, is_first: bool
-) -> Generator[Signal, None, None]:
+) -> Generator[Signal]:
     """Lock tables in the mode with these `keywords` until the transaction ends.
 
     Args:
@@ -83,7 +83,7 @@ def lock_tables(
     def current() -> list[Table | View]:  # A previous lock holder may have altered or dropped them.
         return [each for each in map(block.catalog.objects.get, oids) if isinstance(each, Table | View)]
 
-    def take() -> Generator[Signal, None, None]:
+    def take() -> Generator[Signal]:
         yield TICK
         table_locks.take_locks(block, current(), mode, is_ddl=False, waits=waits)
 

@@ -85,7 +85,7 @@ class _Held:
         self._size = 0
         self.chunks: list[bytes] = []
 
-    def add(self, encode: RowEncoder, rows: list[Any]) -> Generator[Signal, None, None]:
+    def add(self, encode: RowEncoder, rows: list[Any]) -> Generator[Signal]:
         """Buffer the rows. Above `HELD_BYTES_MAX`, send everything and make the statement non-retryable."""
         if not self._transaction.results_sent:
             waiting = iter(rows)

@@ -72,7 +72,7 @@ def target_of(client: Client, node: ast.Statement) -> ast.RelationName | None:
     return None
 
 
-def submit_and_wait(client: Client, target: ast.RelationName, sql: str, command: str) -> Generator[Signal, None, None]:
+def submit_and_wait(client: Client, target: ast.RelationName, sql: str, command: str) -> Generator[Signal]:
     """Roll back a statement that has proved too large, and have a job run it. Raise the job's error, if any."""
     block, environment = client.block, SessionEnvironment(client, NO_ARGUMENTS)
     block.rollback()
@@ -92,13 +92,13 @@ def submit_and_wait(client: Client, target: ast.RelationName, sql: str, command:
     yield from until_over(client, job)
 
 
-def run(client: Client, job: Job, sql: str) -> Generator[Signal, None, None]:
+def run(client: Client, job: Job, sql: str) -> Generator[Signal]:
     """Run and commit the statement of a job, in the job's own session."""
     block, environment = client.block, SessionEnvironment(client, NO_ARGUMENTS)
     block.modes.serializable, block.modes.read_committed, block.is_used = False, True, True
     (parsed,) = client.services.planner.parse(sql)
 
-    def attempt(report: DdlReport | None) -> Generator[Signal, None, None]:
+    def attempt(report: DdlReport | None) -> Generator[Signal]:
         client.context.transaction_us = job.started_us  # now() must not change when the job resumes.
         environment.copier = copier = BatchCopier(client, job)
         yield from execute_ddl(client, parsed.statement, environment, report)

@@ -27,7 +27,7 @@ from functools import partial
 from itertools import islice
 from time import perf_counter, thread_time
 from types import GeneratorType
-from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, cast
+from typing import TYPE_CHECKING, Any, NoReturn, cast
 from weakref import WeakKeyDictionary
 
 from frontend.builtin.lookup import is_redefined
@@ -83,7 +83,6 @@ if TYPE_CHECKING:
     from storage.catalog.catalog import Catalog
     from storage.catalog.objects import View
 
-Value = TypeVar("Value")
 Command = Callable[["Client", ast.Statement, str, Arguments], Generator[Signal, None, Any]]
 """A function that runs a utility statement, like `frontend.session.commands.dispatch.run`."""
 
@@ -262,7 +261,7 @@ class SessionRoutines:
         finally:
             self.ddl_event = outer
 
-    def steps(self, run: Callable[[Any], Iterator[Any]], state: Any) -> Generator[Any, None, None]:
+    def steps(self, run: Callable[[Any], Iterator[Any]], state: Any) -> Generator[Any]:
         self._stay_in_node()
         view = state.cursor_view or state.transaction.view()
         batches = run(state)
@@ -456,7 +455,7 @@ class SessionRoutines:
         moves = {key[:PREFIX_LENGTH]: int(LockStrength.EXCLUSIVE)}  # `Transaction.note_move`
         return self._client.services.backend.journal.predict_conflict(0, snapshot, {}, moves, (), {}) is not None
 
-    def cursor_step(self, attempt: Callable[[], Value]) -> Value:
+    def cursor_step[Value](self, attempt: Callable[[], Value]) -> Value:
         self._is_fetching = False
         try:
             result: Value = self.tasks.run_here(self._runner.execute(partial(as_steps, attempt)))
@@ -498,7 +497,7 @@ class SessionRoutines:
 
     # ── DO and CALL ───────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def do(self, node: ast.Do) -> Generator[Signal, None, None]:
+    def do(self, node: ast.Do) -> Generator[Signal]:
         """Run DO, as a procedure without a name. Raise 42704 or 0A000 for a language other than PL/pgSQL."""
         yield from self._compound(partial(self._do, node))
 
@@ -545,7 +544,7 @@ class SessionRoutines:
             raise SqlError("XX000", "procedure returned null record")
         return Result([row], site.oid, type(row))
 
-    def _compound(self, run: Callable[[], Value]) -> Generator[Signal, None, Value]:
+    def _compound[Value](self, run: Callable[[], Value]) -> Generator[Signal, None, Value]:
         block = self._block
         if block.statement.is_nested or block.statement.compounds:
             return run()
@@ -596,7 +595,7 @@ class SessionRoutines:
         self.context.transaction_us = postgres_now()
         self._client.limits.time_transaction()
 
-    def _roll_back(self, rollback: Callable[[], Value]) -> Value:
+    def _roll_back[Value](self, rollback: Callable[[], Value]) -> Value:
         """Call `rollback`, and remember the OIDs that it frees, because variables keep their values and types."""
         block, context = self._block, self.context
         if block.draft is None:
@@ -618,7 +617,7 @@ class SessionRoutines:
     def is_planned(self, key: str, nesting: Nesting) -> bool:
         return self._client.services.planner.plans.get(((key, nesting), self.context.plan_scope)) is not None
 
-    def _as_statement(self, attempt: Callable[[], Value]) -> Value:
+    def _as_statement[Value](self, attempt: Callable[[], Value]) -> Value:
         """Call `attempt`. At the top, call it again after each conflict, and nest the routines that it calls."""
         if not self._is_top:
             return attempt()
@@ -797,7 +796,7 @@ class SessionRoutines:
         record = None if result.columns is None else result_class(result.columns)
         return Result(result.rows, int(count) if count.isdigit() else count_of(result.rows), record)
 
-    def _run_command(self, steps: Generator[Signal, None, Value]) -> Value:
+    def _run_command[Value](self, steps: Generator[Signal, None, Value]) -> Value:
         """Run the steps of a utility statement, as a nested statement unless the body is at the top."""
         statement = self._block.statement
         outer = self._is_top, statement.is_nested, statement.is_alone
@@ -949,7 +948,7 @@ class _Rows:
             self._checked = len(self.rows)
 
 
-def as_steps(run: Callable[[], Value]) -> Generator[Signal, None, Value]:
+def as_steps[Value](run: Callable[[], Value]) -> Generator[Signal, None, Value]:
     """Call `run` in a generator, for `Runner.execute`."""
     return run()
     yield TICK

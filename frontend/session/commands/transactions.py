@@ -78,7 +78,7 @@ def run_fast_path(client: Client, node: ast.Transaction, prefix: bytes = b"") ->
     return b""
 
 
-def apply_as_of(client: Client, modes: ast.TransactionModes | None) -> Generator[Signal, None, None]:
+def apply_as_of(client: Client, modes: ast.TransactionModes | None) -> Generator[Signal]:
     """Apply AS OF in BEGIN or SET TRANSACTION: the whole block is read-only and uses that snapshot.
 
     Raises:
@@ -139,7 +139,7 @@ def _begin(client: Client, node: ast.Transaction) -> Generator[Signal, None, str
         client.block.begin(mode_settings(node.modes))
         try:
             yield from apply_as_of(client, node.modes)
-        except (SqlError, StatementFailed, Interrupted):
+        except SqlError, StatementFailed, Interrupted:
             client.block.rollback()  # the block has not begun
             raise
     return tag
@@ -175,7 +175,7 @@ def _require_block(client: Client, node: ast.Transaction) -> None:
     raise SqlError("25P01", f"{what} can only be used in transaction blocks")
 
 
-def set_constraints(client: Client, node: ast.SetConstraints) -> Generator[Signal, None, None]:
+def set_constraints(client: Client, node: ast.SetConstraints) -> Generator[Signal]:
     """Run SET CONSTRAINTS for the rest of the transaction. IMMEDIATE also runs the pending checks."""
     warn_outside_block(client, "SET CONSTRAINTS")
     modes: dict[int | None, bool] = {None: node.deferred}

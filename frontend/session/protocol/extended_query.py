@@ -23,7 +23,7 @@ from frontend.sql.parser.ast import is_transaction_exit
 from frontend.wire.codec import messages
 
 
-def run(client: Client, portal: Portal, row_count_max: int, sync_follows: bool) -> Generator[Signal, None, None]:
+def run(client: Client, portal: Portal, row_count_max: int, sync_follows: bool) -> Generator[Signal]:
     """Handle an Execute message: run the portal and send its rows, yielding so that other sessions can run.
 
     Args:
@@ -96,7 +96,7 @@ def _run_whole(client: Client, portal: Portal) -> Generator[Signal, None, bytes]
 
     try:
         reply: bytes = yield from client.runner.execute(attempt, "worker" if is_large else "anywhere")
-    except (Exception, Interrupted):
+    except Exception, Interrupted:
         portal.failed = True
         raise
     return reply
@@ -133,7 +133,7 @@ def _repeat_command(client: Client, node: ast.Statement, sql: str, arguments: Ar
     return messages.command_complete(result.tag)
 
 
-def _complete(client: Client, run: Callable[[], Work]) -> Generator[Signal, None, None]:
+def _complete(client: Client, run: Callable[[], Work]) -> Generator[Signal]:
     """Run a statement and send or hold the rest of its reply.
 
     If it is the first statement since Sync, it remains retryable as long as the client has received none of its reply.

@@ -24,7 +24,7 @@ _FIRST_FIELD = 7
 """The offset in a DataRow message of the first field, which has the format of a FunctionCallResponse's body."""
 
 
-def run(client: Client, call: messages.FunctionCall) -> Generator[Signal, None, None]:
+def run(client: Client, call: messages.FunctionCall) -> Generator[Signal]:
     """Call a function, commit unless a transaction block is open, and send the result."""
     if client.block.state is FAILED:
         raise in_failed_transaction()

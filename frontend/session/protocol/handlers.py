@@ -281,7 +281,7 @@ class Session(Client):
             self.limits.begin_statement()
             self.tasks.start_suspended(self._retry_statement(repeat))
 
-    def _commit_in_task(self, reply: bytes) -> Generator[Signal, None, None]:
+    def _commit_in_task(self, reply: bytes) -> Generator[Signal]:
         """Commit an implicit transaction as a task, for deferred checks that may have to wait for locks."""
         repeat, self.replies.repeat = self.replies.repeat, None
         try:
@@ -298,7 +298,7 @@ class Session(Client):
         self.replies.prefix = b""
         self.connection.send(reply)
 
-    def _retry_statement(self, repeat: InlineStatement | Repeat) -> Generator[Signal, None, None]:
+    def _retry_statement(self, repeat: InlineStatement | Repeat) -> Generator[Signal]:
         run = self._as_task(repeat) if isinstance(repeat, tuple) else repeat
         self._send_whole((yield from self.runner.until_committed(run, is_retry=True)))
 
@@ -354,9 +354,7 @@ class Session(Client):
             or self.block.participants.are_enlisted  # `Runner.execute` tells them which attempt was the last.
         )
 
-    def _run_after_wait(
-        self, statement: InlineStatement, conflict: LockConflict, commits: bool
-    ) -> Generator[Signal, None, None]:
+    def _run_after_wait(self, statement: InlineStatement, conflict: LockConflict, commits: bool) -> Generator[Signal]:
         """Wait for a lock, and then run the statement. `_retry_inline` usually takes over after the wait."""
         yield from self.runner.retry.wait_in_statement(conflict)
         yield 0.0  # If the lock was free, the task has no stack yet.
@@ -385,9 +383,7 @@ class Session(Client):
         elif reply := self._end_statement(reply, statement):
             self._send_whole(reply)
 
-    def _read_after_miss(
-        self, statement: InlineStatement, missed: Pending, commits: bool
-    ) -> Generator[Signal, None, None]:
+    def _read_after_miss(self, statement: InlineStatement, missed: Pending, commits: bool) -> Generator[Signal]:
         """Run a read-only inline statement again when its row has arrived, still without a transaction. Hot path."""
         planned, formats, described, before, _ = statement
         block, runner = self.block, self.runner
@@ -458,7 +454,7 @@ class Session(Client):
         sql = self.current_sql
         return self.services.planner.plan_text(self.context, self.services.planner.parse(sql)[0], sql)
 
-    def _run_and_reply(self, run: Repeat, commits: bool, missed: Pending | None) -> Generator[Signal, None, None]:
+    def _run_and_reply(self, run: Repeat, commits: bool, missed: Pending | None) -> Generator[Signal]:
         """Run a statement in a task, and send its reply once any commit that it implies has succeeded.
 
         Args:
@@ -597,7 +593,7 @@ class Session(Client):
         self.statements.prepare(name, sql, parameter_types)
         self.connection.send(messages.PARSE_COMPLETE)
 
-    def _parse_in_slices(self, name: str, sql: str, parameter_types: Sequence[int]) -> Generator[Signal, None, None]:
+    def _parse_in_slices(self, name: str, sql: str, parameter_types: Sequence[int]) -> Generator[Signal]:
         try:
             yield from self._in_slices(partial(self._parse_short, name, sql, parameter_types))
         except ValueTooLarge:
@@ -606,15 +602,13 @@ class Session(Client):
     def _parse_short(self, name: str, sql: str, parameter_types: Sequence[int]) -> None:
         self._parse(name, sql, parameter_types)  # Under this frame, a large value raises `ValueTooLarge`.
 
-    def _parse_long(self, name: str, sql: str, parameter_types: Sequence[int]) -> Generator[Signal, None, None]:
+    def _parse_long(self, name: str, sql: str, parameter_types: Sequence[int]) -> Generator[Signal]:
         if (yield from large_statements.prepare(self, name, sql, parameter_types)):
             self.connection.send(messages.PARSE_COMPLETE)
         else:
             self._parse(name, sql, parameter_types)
 
-    def _in_slices(
-        self, work: Callable[[], None], statement: PreparedStatement | None = None
-    ) -> Generator[Signal, None, None]:
+    def _in_slices(self, work: Callable[[], None], statement: PreparedStatement | None = None) -> Generator[Signal]:
         """Run a message's work as a task, so that the watchdog can preempt it during parsing and planning."""
         self.limits.begin_statement()
         if statement is not None and statement.node is LONG and not self.statements.has_plan(statement):
@@ -699,7 +693,7 @@ class Session(Client):
         formats: Sequence[int],
         raw: list[bytes | None],
         result_formats: Sequence[int],
-    ) -> Generator[Signal, None, None]:
+    ) -> Generator[Signal]:
         """Bind an AS OF query. This may wait, and the parameter types depend on the schema at its snapshot."""
         types = as_of.parameter_types(self.context, node.as_of, prepared.parameters or prepared.declared)
         if types and len(raw) < max(types):
@@ -915,7 +909,7 @@ class Session(Client):
             self.context.transaction_us = 0
         try:
             values = batch.read(body, batch.head_bytes)
-        except (StructError, MustRetry):
+        except StructError, MustRetry:
             return None
         except SqlError as error:
             raise self.statements.bind_error(error, batch.prepared, body) from None

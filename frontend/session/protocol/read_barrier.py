@@ -92,7 +92,7 @@ def wants_snapshot(client: Client, kind: int, body: bytes) -> bool:
         else:
             portal = client.portals.find(messages.parse_execute(body)[0])
             node = portal.prepared.node if portal.prepared is not None and portal.state is None else None
-    except (SqlError, UnicodeDecodeError):
+    except SqlError, UnicodeDecodeError:
         return False
     return node is not None and reads_now(client, node)
 

@@ -35,7 +35,7 @@ _UNPARSED = ast.Select()
 """Stands for a query or DML statement whose text `PlanService.plan_text` parses if it has no plan for it."""
 
 
-def run(client: Client, sql: str) -> Generator[Signal, None, None]:
+def run(client: Client, sql: str) -> Generator[Signal]:
     """Run all statements of a Query message."""
     if (yield from bulk_values.run(client, sql)):
         return
@@ -43,7 +43,7 @@ def run(client: Client, sql: str) -> Generator[Signal, None, None]:
     yield from _run_all(client, parsed, len(parsed), sql)
 
 
-def run_planned(client: Client, sql: str) -> Generator[Signal, None, None]:
+def run_planned(client: Client, sql: str) -> Generator[Signal]:
     """Run a Query message that has had a cached plan, and so is one query or DML statement, without parsing it."""
     return _run_all(client, [Parsed(_UNPARSED, sql, 1)], 1, sql)
 
@@ -55,7 +55,7 @@ def begin_statement(client: Client) -> None:
     client.block.statement.restorers.clear()
 
 
-def run_large(client: Client, sql: str) -> Generator[Signal, None, None]:
+def run_large(client: Client, sql: str) -> Generator[Signal]:
     """Run a Query message that is slow to parse.
 
     A forked worker parses it, and also runs it if it is a single query or DML statement.
@@ -98,7 +98,7 @@ def _read_again(client: Client, pieces: list[tuple[str, int, bool]]) -> Iterator
         yield Parsed(statement, source, position)
 
 
-def _run_all(client: Client, parsed: Iterable[Parsed], count: int, whole: str | None) -> Generator[Signal, None, None]:
+def _run_all(client: Client, parsed: Iterable[Parsed], count: int, whole: str | None) -> Generator[Signal]:
     """Run the statements of a Query message. `whole` is its text, or None if it was too large."""
     connection, block = client.connection, client.block
     if not count:

@@ -144,7 +144,7 @@ class RegionTimer(StatementTimer):
 
     def _count(self, timings: StatementTimings) -> None:
         super()._count(timings)
-        timings.region_seconds = tuple(map(add, timings.region_seconds, self._take_waits()))
+        timings.region_seconds = tuple(map(add, timings.region_seconds, self._take_waits(), strict=False))
 
     def _take_waits(self) -> list[float]:
         waits = self._meter.region_waits

@@ -75,7 +75,7 @@ def begin(
     clause: ast.AsOf,
     parameters: Mapping[int, Any] | None = None,
     types: Mapping[int, int] | None = None,
-) -> Generator[Signal, None, None]:
+) -> Generator[Signal]:
     """Start the session's transaction at the snapshot that an AS OF clause names.
 
     Args:
@@ -105,7 +105,7 @@ def begin(
     enter(context, _snapshot(context, clause, wanted))
 
 
-def begin_at_position(context: SessionContext, position: int, *, is_exported: bool) -> Generator[Signal, None, None]:
+def begin_at_position(context: SessionContext, position: int, *, is_exported: bool) -> Generator[Signal]:
     """Import the snapshot at a journal position (SET TRANSACTION SNAPSHOT).
 
     Any client can make up a snapshot name, so this counts as a historical read, unless it `is_exported` by a
@@ -179,7 +179,7 @@ def is_unresolved(context: SessionContext, clause: ast.AsOf) -> bool:
     return on_its_way and resolve_target(context, clause, {}, {}) > services.view.frontier.position
 
 
-def _wait_for_position(context: SessionContext, position: int) -> Generator[Signal, None, None]:
+def _wait_for_position(context: SessionContext, position: int) -> Generator[Signal]:
     """Run a read barrier if this node has not applied `position` yet.
 
     The wait is as long as that of a strong read. A node that cannot reach the others continues with the events that it

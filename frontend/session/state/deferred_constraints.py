@@ -38,7 +38,7 @@ class DeferredConstraints:
         self.pending: list[Any] = []
         self.modes: dict[int | None, bool] = {}
 
-    def set_modes(self, deferred: dict[int | None, bool]) -> Generator[object, None, None]:
+    def set_modes(self, deferred: dict[int | None, bool]) -> Generator[object]:
         """Apply SET CONSTRAINTS for the rest of the transaction.
 
         Pending checks of constraints that become immediate run now, yielding periodically.
@@ -58,7 +58,7 @@ class DeferredConstraints:
                 )
             )
 
-    def check(self) -> Generator[object, None, None]:
+    def check(self) -> Generator[object]:
         """Run the deferred constraint checks against the latest visible data, yielding periodically.
 
         Raises:
@@ -69,7 +69,7 @@ class DeferredConstraints:
         block.advance_snapshot()
         yield from self._run_checks(check_deferred(block.current(), block.session.context, self.pending))
 
-    def _run_checks(self, checks: Iterable[object]) -> Generator[object, None, None]:
+    def _run_checks(self, checks: Iterable[object]) -> Generator[object]:
         """Run a generator of deferred checks. If it raises LockConflict, they all remain pending."""
         block = self._block
         transaction, pending = block.current(), self.pending[:]

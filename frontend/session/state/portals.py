@@ -153,7 +153,7 @@ class Portal:
         self.rows = rows[count:]
         return rows[:count]
 
-    def keep(self, wanted: int) -> Generator[Signal, None, None]:
+    def keep(self, wanted: int) -> Generator[Signal]:
         """Produce rows until the cursor has kept `wanted` of them, or all rows if `wanted` is 0."""
         assert self.kept is not None
         while self.has_rows or not self.exhausted:
@@ -165,12 +165,12 @@ class Portal:
             if rows and self.track_memory(rows):
                 yield from self.spill(self.kept)
 
-    def _produce(self) -> Generator[Signal, None, None]:
+    def _produce(self) -> Generator[Signal]:
         """Advance the plan by one batch."""
         assert self.iterator is not None
         try:
             batch = next(self.iterator, None)
-        except (Exception, Interrupted):  # either has ended the generator
+        except Exception, Interrupted:  # either has ended the generator
             self.failed = True
             raise
         if batch is None:
@@ -286,9 +286,7 @@ class Portals:
         portal.level = len(self._block.savepoints)
         self.by_name[portal.name] = portal
 
-    def start(
-        self, portal: Portal, view: Reader | None = None, *, completes: bool = False
-    ) -> Generator[Signal, None, None]:
+    def start(self, portal: Portal, view: Reader | None = None, *, completes: bool = False) -> Generator[Signal]:
         """Check privileges and start the plan of a portal or cursor, as an attempt of `Runner.execute`.
 
         A plan that modifies data runs to completion and buffers its rows. A query does not see the writes of the
@@ -356,7 +354,7 @@ class Portals:
 
     # ── transaction events ────────────────────────────────────────────────────────────────────────────────────────────
 
-    def complete_holdable(self) -> Generator[Signal, None, None]:
+    def complete_holdable(self) -> Generator[Signal]:
         """Compute the remaining rows of the WITH HOLD cursors before COMMIT. Raise the errors of their queries."""
         self.has_unfinished_hold = False
         for portal in list(self.by_name.values()):

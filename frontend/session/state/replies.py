@@ -133,9 +133,7 @@ class Replies:
         self._encoders.put(key, (version, encode))
         return encode
 
-    def send_rows(
-        self, encode: Callable[[Iterator[Any], int], bytes], rows: list[Any]
-    ) -> Generator[Signal, None, None]:
+    def send_rows(self, encode: Callable[[Iterator[Any], int], bytes], rows: list[Any]) -> Generator[Signal]:
         """Send rows in chunks, waiting whenever the client is not reading. `rows` is empty afterward.
 
         Args:

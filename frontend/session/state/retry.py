@@ -158,7 +158,7 @@ class StatementRetry:
         yield from self._undo_and_wait(conflict)
         return True
 
-    def undo_compound(self) -> Generator[Signal, None, None]:
+    def undo_compound(self) -> Generator[Signal]:
         """Undo all statements run by the innermost enclosing statement, such as DO, and advance the snapshot.
 
         Raises:
@@ -244,7 +244,7 @@ class StatementRetry:
         before, now = self._block.snapshot_catalog.objects, self._block.newest_catalog.objects
         return any(before.get(oid) != now.get(oid) for oid in transaction.dependencies)
 
-    def _undo_and_wait(self, conflict: LockConflict) -> Generator[Signal, None, None]:
+    def _undo_and_wait(self, conflict: LockConflict) -> Generator[Signal]:
         """Undo the current statement, wait for the locks that `conflict` names, and start the next attempt.
 
         Raises:
@@ -273,7 +273,7 @@ class StatementRetry:
         block.advance_snapshot()
         block.statement.begin()
 
-    def _acquire(self, conflict: LockConflict, transaction: Transaction) -> Generator[Signal, None, None]:
+    def _acquire(self, conflict: LockConflict, transaction: Transaction) -> Generator[Signal]:
         """Wait for the lock that `conflict` names, and then for the further ones that it lists, in order."""
         assert transaction.lock_manager is not None
         while True:
@@ -290,12 +290,12 @@ class StatementRetry:
             except LockConflict as following:
                 conflict = following
 
-    def wait_in_statement(self, conflict: LockConflict) -> Generator[Signal, None, None]:
+    def wait_in_statement(self, conflict: LockConflict) -> Generator[Signal]:
         """Call `wait` for a statement that has been undone, and will call `release_unneeded` when it has finished."""
         self._waited_for.append(conflict.key)
         return self.wait(conflict)
 
-    def wait(self, conflict: LockConflict, owner: LockOwner | None = None) -> Generator[Signal, None, None]:
+    def wait(self, conflict: LockConflict, owner: LockOwner | None = None) -> Generator[Signal]:
         """Queue for a lock and wait until it is granted to the transaction, or to the `owner` of advisory locks.
 
         Raises:

@@ -211,7 +211,7 @@ class Runner:
                 block.statement.end_compound()
             self._end_statement()
 
-    def wait_for(self, conflict: LockConflict) -> Generator[Signal, None, None]:
+    def wait_for(self, conflict: LockConflict) -> Generator[Signal]:
         """Wait for a lock without undoing the statement. Raise 40P01 on deadlock, and 55P03 after lock_timeout."""
         return self.retry.wait(conflict)
 
@@ -259,7 +259,7 @@ class Runner:
         finally:
             self._end_statement()
 
-    def commit(self) -> Generator[Signal, None, None]:
+    def commit(self) -> Generator[Signal]:
         """Run deferred constraint checks, commit, and wait for the verdict, as part of a task.
 
         Raises:
@@ -296,7 +296,7 @@ class Runner:
         if decided[0] is not None:
             raise decided[0]
 
-    def rollback(self) -> Generator[Signal, None, None]:
+    def rollback(self) -> Generator[Signal]:
         """Roll back the transaction. If it has an ID, also wait until `pg_current_snapshot()` no longer lists that."""
         block, tasks, removed = self._block, self.session.tasks, Pending()
         if is_registered := block.commit.registration is not None:
@@ -308,7 +308,7 @@ class Runner:
             yield PARK
         tasks.uninterruptible = False
 
-    def _check_deferred(self) -> Generator[Signal, None, None]:
+    def _check_deferred(self) -> Generator[Signal]:
         if self._block.takes_snapshot:
             self._context.catch_up()
         for _ in self._block.constraints.check():
@@ -473,7 +473,7 @@ class Runner:
                     # call, so there must be no call between this test and the raise.
                     if cpu_now > cpu_end and self.session.replies.worker_side is None:
                         raise TimeSliceExceeded
-        except (TimeSliceExceeded, WouldBlock):
+        except TimeSliceExceeded, WouldBlock:
             planned.tries -= 1
             meter.read, meter.written = read, written  # the bytes must not depend on the machine's speed
             raise TimeSliceExceeded from None
@@ -500,7 +500,7 @@ class Runner:
                 note_plan(self._context, transaction, planned)
             transaction.depend(planned.relations)
             return self.run_short(planned, state)
-        except (LockConflict, TimeSliceExceeded):
+        except LockConflict, TimeSliceExceeded:
             if self.session.replies.worker_side is not None:
                 raise
             self._block.statement.undo()

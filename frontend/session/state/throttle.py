@@ -51,7 +51,7 @@ class Throttle:
         """Check whether the role is in debt, so that a statement must start in a task, where it can wait."""
         return self._services.usage.delay_seconds(self._meter) > 0
 
-    def wait(self) -> Generator[Signal, None, None]:
+    def wait(self) -> Generator[Signal]:
         """Wait until the role is within its budget. A cancel request or statement_timeout ends the wait."""
         if not self._meter.has_budget or self._services.workers.worker_side is not None:
             return

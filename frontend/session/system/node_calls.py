@@ -12,11 +12,10 @@ from typing import Any, TypeVar, cast
 
 from frontend.evaluation.system_information import Steps
 
-Method = TypeVar("Method", bound=Callable[..., Any])
 Waiting = TypeVar("Waiting", bound=Callable[..., Steps[Any]])
 
 
-def runs_in_node(method: Method) -> Method:
+def runs_in_node[Method: Callable[..., Any]](method: Method) -> Method:
     """Make a plain method of `Context.system` run in the node."""
 
     @wraps(method)
@@ -28,7 +27,7 @@ def runs_in_node(method: Method) -> Method:
     return cast("Method", call)
 
 
-def waits_in_node(method: Waiting, path: str = "") -> Waiting:
+def waits_in_node[Waiting: Callable[..., Steps[Any]]](method: Waiting, path: str = "") -> Waiting:
     """Make a generator method run in the node, and keep its statement from being forked meanwhile.
 
     Args:

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from operator import is_
-from typing import TypeVar
 
 from frontend.builtin.procs import Proc, aggregate_by_oid, procs_by_name
 from frontend.errors import SqlError
@@ -30,8 +29,6 @@ from frontend.sql.plan.equivalence import equivalent, has_hash, has_subquery
 from frontend.sql.plan.nodes import replace
 from frontend.sql.plan.walk import rewrite, walk, walk_local
 from frontend.types import oids
-
-Node = TypeVar("Node")
 
 
 def bind_aggregate(
@@ -226,7 +223,7 @@ class Grouping:
         """Mark columns as computed before grouping, so that they are visible after it only as keys."""
         self._kept.difference_update(identifiers)
 
-    def above(self, node: Node) -> Node:
+    def above[Node](self, node: Node) -> Node:
         """Rewrite an expression over the input rows into one over the grouped rows.
 
         `node` may also be a part of an expression or a tuple of expressions. Raises 42803 for an ungrouped column.
@@ -365,7 +362,7 @@ class Grouping:
         keys = tuple([grouping_key(self.query.binding, key) for key in self.keys])
         for place in self._arbitrary:
             keys = (*keys[:place], logical.Constant(type=oids.BOOL, value=True), *keys[place + 1 :])
-        return node if all(map(is_, keys, self.keys)) else self._by_collation_keys(node, keys)
+        return node if all(map(is_, keys, self.keys, strict=False)) else self._by_collation_keys(node, keys)
 
     def _by_collation_keys(self, node: logical.Aggregate, keys: tuple[logical.Expression, ...]) -> logical.Plan:
         """Group by `keys`, of which some differ from the node's. Each of those columns shows one value of its group."""

@@ -75,7 +75,7 @@ def stored_expression(catalog: Catalog, stored: str) -> ast.Expression:
     return stored_tree(catalog, stored, parse_expression)
 
 
-def stored_tree(catalog: Catalog, stored: str, parser: Callable[[str], Tree]) -> Tree:
+def stored_tree[Tree](catalog: Catalog, stored: str, parser: Callable[[str], Tree]) -> Tree:
     """Return a definition's syntax tree with the names of `catalog`. The tree is shared; do not modify it.
 
     Raises:
@@ -104,7 +104,7 @@ def current_names(catalog: Catalog, stored: str) -> Names:
     return tuple([_current(catalog, each) for each in references_of(stored)])
 
 
-def renamed_tree(stored: str, parser: Callable[[str], Tree], names: Names) -> Tree:
+def renamed_tree[Tree](stored: str, parser: Callable[[str], Tree], names: Names) -> Tree:
     """Return a new syntax tree of a definition, with these names. An object that does not exist keeps its old one."""
     tree = parser(written_text(stored))
     if names:
@@ -407,7 +407,7 @@ class _Renaming:
         """Replace a FROM item with a subquery that has exactly the columns that the item once had."""
         assert item.alias is not None
         values = [ast.ColumnReference([name]) if name else ast.Constant("null") for name in sources]
-        query = ast.Select(targets=list(map(ast.Target, values, names)), from_=[item])
+        query = ast.Select(targets=list(map(ast.Target, values, names, strict=False)), from_=[item])
         wrapped = ast.SubqueryItem(query, ast.Alias(item.alias.name), lateral=isinstance(item, ast.FunctionItem))
         replace_node(self.nodes, item, wrapped)
         self.ranges.append((wrapped, item.alias.name))

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder import scopes
@@ -37,7 +37,6 @@ from frontend.types.integers import saturating_int
 from storage.catalog.type_oids import HSTORE, HSTORE_OID, form_of, is_user_type
 
 Rule = Callable[[Query, Any], logical.Expression]
-RuleFunction = TypeVar("RuleFunction", bound=Rule)
 RULES: dict[type, Rule] = {}
 
 INT4_MAX = 2**31 - 1
@@ -45,7 +44,7 @@ INT8_MAX = 2**63 - 1
 VECTORS = (oids.INT2VECTOR, oids.OIDVECTOR)  # stored as lists, so an array of them would look two-dimensional
 
 
-def binds(*kinds: type) -> Callable[[RuleFunction], RuleFunction]:
+def binds[RuleFunction: Rule](*kinds: type) -> Callable[[RuleFunction], RuleFunction]:
     """Return a decorator that registers a function as the binding rule for these syntax node classes."""
 
     def enter(function: RuleFunction) -> RuleFunction:

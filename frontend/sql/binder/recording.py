@@ -7,14 +7,12 @@ that is not known to be independent of the catalog makes the result depend on th
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Protocol, TypeVar, cast
+from typing import Any, Protocol, cast
 
 from frontend.access.privileges import Principal
 from frontend.builtin.lookup import SearchPath
 from frontend.evaluation.context import Context
 from storage.catalog.dependencies import CatalogDependencies, RecordingCatalog
-
-Value = TypeVar("Value")
 
 _INDEPENDENT = frozenset({
     "bytea_output", "date_style", "extra_float_digits", "get_setting", "interval_style", "is_read_only_session",
@@ -61,7 +59,7 @@ class RecordingContext:
         return self._context
 
 
-def recorded(context: ScopedContext, build: Callable[[Context], Value]) -> tuple[Value, CatalogDependencies]:
+def recorded[Value](context: ScopedContext, build: Callable[[Context], Value]) -> tuple[Value, CatalogDependencies]:
     """Return `build(a recording context)` and its dependencies. The transaction then depends on the resolved names."""
     with RecordingCatalog(context.definitions) as catalog:
         try:

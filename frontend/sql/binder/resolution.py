@@ -13,7 +13,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import TypeVar
 
 from frontend.builtin.installed_extensions import extension_operators, schema_of
 from frontend.builtin.lookup import functions_named, is_routine, written_name
@@ -60,7 +59,6 @@ class ResolvedOperator:
     result: int
 
 
-Choice = TypeVar("Choice")
 _SYSTEM_SCHEMAS = ("pg_catalog", "information_schema", "sys")
 
 
@@ -241,7 +239,7 @@ def _matches(binding: StatementBinding, given: Sequence[int], wanted: Sequence[i
     )
 
 
-def select_candidate(
+def select_candidate[Choice](
     binding: StatementBinding, given: Sequence[int], candidates: Sequence[tuple[Choice, Sequence[int]]]
 ) -> Choice | None:
     """Choose the best of the matching (choice, declared types) pairs, or return None if ambiguous.
@@ -298,7 +296,7 @@ def select_candidate(
     return None
 
 
-def _narrow_by_category(
+def _narrow_by_category[Choice](
     binding: StatementBinding, unknown: Sequence[int], candidates: Sequence[tuple[Choice, Sequence[int]]]
 ) -> list[tuple[Choice, Sequence[int]]]:
     types = binding.types

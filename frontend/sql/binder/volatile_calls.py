@@ -13,7 +13,6 @@ expressions are written alike, so a statement keeps those in its volatile keys a
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TypeVar
 
 from frontend.sql.binder.statement import Query, reference
 from frontend.sql.plan import logical
@@ -21,17 +20,13 @@ from frontend.sql.plan.equivalence import equivalent
 from frontend.sql.plan.nodes import replace
 from frontend.sql.plan.walk import is_volatile, map_children, references, rewrite
 
-Node = TypeVar("Node")
-Value = TypeVar("Value", bound=logical.Expression | None)
-Computed = TypeVar("Computed", logical.AggregateCall, logical.WindowCall)
-
 
 def varies(query: Query, node: object) -> bool:
     """Check whether a tree has a volatile call, or uses the result of a volatile aggregate, window or set."""
     return is_volatile(node) or not references(node).isdisjoint(query.first_alike)
 
 
-def note_result(
+def note_result[Computed: (logical.AggregateCall, logical.WindowCall)](
     query: Query, call: Computed, column: logical.Column, earlier: Sequence[tuple[Computed, logical.Column]]
 ) -> None:
     """Record in `Query.first_alike` the new result column of a volatile call, given the calls before it."""
@@ -55,7 +50,7 @@ def is_alike(query: Query, left: logical.Expression, right: logical.Expression) 
     return equivalent(left, right)
 
 
-def written_form(query: Query, node: Node) -> Node:
+def written_form[Node](query: Query, node: Node) -> Node:
     """Return a tree without the identities of its volatile calls, for comparisons."""
 
     def without_identity(item: logical.Expression) -> logical.Expression | None:
@@ -79,7 +74,9 @@ def with_identity(value: logical.Expression, identity: int) -> logical.Expressio
     return rewrite(value, marked)
 
 
-def separate_sets(query: Query, values: Sequence[Value]) -> list[Value | logical.Expression]:
+def separate_sets[Value: logical.Expression | None](
+    query: Query, values: Sequence[Value]
+) -> list[Value | logical.Expression]:
     """Return output columns in which each that is a volatile set-returning call has its own result.
 
     As in PostgreSQL, this applies to the most deeply nested calls, and only if no other expression uses such a call.

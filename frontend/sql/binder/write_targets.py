@@ -7,7 +7,7 @@ a default only if the column has no value.
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Any, TypeVar
+from typing import Any
 
 from frontend.access.privileges import denied, object_kind
 from frontend.builtin.registry import IDENTITY_VALUE
@@ -26,10 +26,8 @@ from storage.catalog.objects import Column, Index, KeyPart, MaterializedView, Se
 from storage.catalog.partitions import ancestors, references_to
 from storage.catalog.type_oids import is_user_type
 
-Found = TypeVar("Found")
 
-
-def as_written(relation: Found, operation: str) -> Found | logical.ViewTarget:
+def as_written[Found](relation: Found, operation: str) -> Found | logical.ViewTarget:
     """Return a view whose INSTEAD OF trigger performs `operation` as a `ViewTarget`, and other relations unchanged."""
     if isinstance(relation, View) and relation.has_instead_trigger(operation):
         return logical.ViewTarget.of(relation)

@@ -156,7 +156,12 @@ def referenced_keys_factory(target: WriteTarget) -> Callable[[], ReferencedKeys]
         if parent is None or not _PLAIN.issuperset(types):
             return None
         if not all(
-            map(is_key_compatible, types, [parent.columns[number - 1].type for number in constraint.foreign_columns])
+            map(
+                is_key_compatible,
+                types,
+                [parent.columns[number - 1].type for number in constraint.foreign_columns],
+                strict=False,
+            )
         ):
             return None
     return partial(ReferencedKeys, table, target.checked_later)

@@ -62,7 +62,7 @@ if TYPE_CHECKING:
     from frontend.transaction.transaction import Transaction
 
 Row = list[Any]
-Yields = Generator[list[Any], None, None]
+Yields = Generator[list[Any]]
 EMPTY: list[Any] = []
 CHUNK = 128
 DEPTH_MAX = 1_000_000
@@ -956,7 +956,7 @@ def _child_access_path(catalog: Catalog, child: Table, constraint: Constraint) -
     current = child, catalog.table(constraint.foreign_table), *map(catalog.objects.get, child.indexes)
     cached_as = child.oid, constraint.columns, constraint.foreign_table, constraint.foreign_columns
     made_for, way = _child_paths.get(cached_as, ((), None))
-    if not made_for or not all(map(is_, made_for, current)):
+    if not made_for or not all(map(is_, made_for, current, strict=False)):
         way = _find_child_path(catalog, child, constraint)
         _remember(_child_paths, cached_as, (current, way))
     return way
@@ -966,7 +966,7 @@ def _find_child_path(catalog: Catalog, child: Table, constraint: Constraint) -> 
     """Return an index in which the child rows of a parent key can be looked up, or None if a scan is needed."""
     # A lookup converts the parent's key to the child's types, which must give at most one value.
     parent_types = key_types.types_of(catalog.table(constraint.foreign_table), constraint.foreign_columns)
-    if not all(map(key_types.is_invertible, parent_types, key_types.types_of(child, constraint.columns))):
+    if not all(map(key_types.is_invertible, parent_types, key_types.types_of(child, constraint.columns), strict=False)):
         return None
     wanted = set(constraint.columns)
     parent = catalog.table(constraint.foreign_table)

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from functools import wraps
-from typing import TYPE_CHECKING, Any, NamedTuple, ParamSpec, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from frontend.sql.executor.state import ExecutionState
 
@@ -32,14 +32,13 @@ Batch = list[tuple[Any, ...]]
 Steps = Generator[Batch | float, None, str]
 """A running DDL statement. It yields an empty batch or seconds to sleep, and returns the command tag."""
 
-Work = Generator[Batch | float, None, None]
+Work = Generator[Batch | float]
 """A potentially long part of a DDL statement. It yields periodically so that other sessions can run."""
 
-Parameters = ParamSpec("Parameters")
-Result = TypeVar("Result")
 
-
-def as_generator(function: Callable[Parameters, Result]) -> Callable[Parameters, Generator[Batch, None, Result]]:
+def as_generator[**Parameters, Result](
+    function: Callable[Parameters, Result],
+) -> Callable[Parameters, Generator[Batch, None, Result]]:
     """Wrap a plain function as a generator that never yields, for DDL that touches no rows."""
 
     @wraps(function)
@@ -51,13 +50,12 @@ def as_generator(function: Callable[Parameters, Result]) -> Callable[Parameters,
 
 
 Executor = Callable[["DdlEnvironment", Any], Steps]
-Registered = TypeVar("Registered", bound=Executor)
 
 EXECUTORS: dict[type[ast.Statement], Executor] = {}
 """The function for each type of DDL statement. It is complete when all modules of this package are imported."""
 
 
-def executes(*statements: type[ast.Statement]) -> Callable[[Registered], Registered]:
+def executes[Registered: Executor](*statements: type[ast.Statement]) -> Callable[[Registered], Registered]:
     """Register the decorated function in `EXECUTORS`."""
 
     def register(function: Registered) -> Registered:

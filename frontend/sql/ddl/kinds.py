@@ -16,7 +16,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
-from typing import Generic, TypeVar
+from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -29,7 +29,6 @@ from frontend.sql.ddl.environment import DdlEnvironment, Steps, Work, executes
 from frontend.sql.parser import ast
 from storage.catalog.objects import CatalogObject, Member, Schema, Table, UserType
 
-Item = TypeVar("Item", bound=CatalogObject)
 Movable = TypeVar("Movable", bound=Member | UserType)
 
 _NEVER_EXISTING = (
@@ -76,7 +75,7 @@ class ObjectKind:
         raise unsupported(f"INCLUDING {self.keyword.upper()}")
 
 
-class RecordKind(ObjectKind, ABC, Generic[Item]):
+class RecordKind[Item: CatalogObject](ObjectKind, ABC):
     """A kind whose objects have their own catalog record and owner, and are identified by a dotted name."""
 
     @abstractmethod
@@ -137,10 +136,8 @@ class MemberKind(RecordKind[Movable]):
 KINDS: dict[str, ObjectKind] = {}
 """The kinds by keyword. It is complete when all modules of this package are imported."""
 
-Declared = TypeVar("Declared", bound=type[ObjectKind])
 
-
-def implements(*keywords: str) -> Callable[[Declared], Declared]:
+def implements[Declared: type[ObjectKind]](*keywords: str) -> Callable[[Declared], Declared]:
     """Add an instance of the decorated class to `KINDS` for each keyword."""
 
     def register(kind: Declared) -> Declared:

@@ -18,14 +18,12 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from itertools import islice
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 import msgspec
 
 from journal.event import Event, Write, WriteKind
 from storage.encoding.sequence_marks import ANNOUNCEMENTS_PREFIX, MARKS_KEY, PREFIX, RANGE_ID, decode_mark, split_marks
-
-Value = TypeVar("Value")
 
 ACTIVE_US = 60_000_000
 """A member that has committed no mark for this long, in the journal's time, is left out of the next reservation."""
@@ -249,7 +247,7 @@ class SharedRanges:
             self._ranges.pop(sequence, None)
 
 
-def _put_bounded(by_sequence: dict[tuple[int, int], Value], sequence: tuple[int, int], value: Value) -> None:
+def _put_bounded[Value](by_sequence: dict[tuple[int, int], Value], sequence: tuple[int, int], value: Value) -> None:
     """Store a value as the newest, and forget the oldest one beyond `RANGES_MAX`."""
     by_sequence.pop(sequence, None)
     by_sequence[sequence] = value

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from traceback import walk_stack
 from types import FrameType
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from frontend.errors import Interrupted, SqlError
 
@@ -18,13 +18,12 @@ if TYPE_CHECKING:
     from frontend.evaluation.context import Context
     from storage.catalog.objects import View
 
-Value = TypeVar("Value")
 
 _WITHOUT_VALUES = ("40", "53", "55P03", "57")
 """The SQLSTATEs whose own messages quote no values: conflicts, lack of resources, lock timeouts and interruptions."""
 
 
-def concealed(context: Context, views: tuple[View, ...], run: Callable[[], Value]) -> Value:
+def concealed[Value](context: Context, views: tuple[View, ...], run: Callable[[], Value]) -> Value:
     """Return `run()`, which evaluates the queries of `views`. Its errors keep their SQLSTATE."""
     for view in views:
         # The caller of a SECURITY DEFINER function receives what is reported to that function's owner.
@@ -39,7 +38,7 @@ def concealed_batches(context: Context, views: tuple[View, ...], batches: Iterat
         yield batch
 
 
-def _concealing(view: str, run: Callable[[], Value]) -> Value:
+def _concealing[Value](view: str, run: Callable[[], Value]) -> Value:
     try:
         return run()
     except (SqlError, Interrupted) as failure:

@@ -127,7 +127,7 @@ def is_invertible(parent_type: int, child_type: int) -> bool:
 
 @lru_cache(1000)
 def _converters(source: tuple[int, ...], target: tuple[int, ...]) -> tuple[Convert | None, ...] | None:
-    if all(map(is_key_compatible, source, target)):
+    if all(map(is_key_compatible, source, target, strict=False)):
         return None
     return tuple([None if is_key_compatible(*pair) else _converter(*pair) for pair in zip(source, target, strict=True)])
 

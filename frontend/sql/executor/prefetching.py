@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from itertools import islice
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from frontend.errors import ROW_ERRORS, SqlError
 from storage.encoding.keys import PREFIX_LENGTH, prefix
@@ -18,7 +18,6 @@ from storage.encoding.keys import PREFIX_LENGTH, prefix
 if TYPE_CHECKING:
     from frontend.transaction.visibility import Reader
 
-Item = TypeVar("Item")
 Range = tuple[bytes, bytes]
 
 BATCH_ITEMS = 256
@@ -31,7 +30,7 @@ _ROWS = prefix(0, 0)[-2:]
 _TABLE_END = PREFIX_LENGTH - len(_ROWS)
 
 
-def prefetching(items: Iterable[Item], prefetch: Callable[[list[Item]], Any]) -> Iterator[Item]:
+def prefetching[Item](items: Iterable[Item], prefetch: Callable[[list[Item]], Any]) -> Iterator[Item]:
     """Yield the items, and call `prefetch` with each batch before its first item."""
     waiting = iter(items)
     while batch := list(islice(waiting, BATCH_ITEMS)):

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
 from decimal import Decimal
-from typing import TypeVar
 
 from frontend.builtin.registry import set_returning
 from frontend.errors import SqlError
@@ -14,8 +13,6 @@ from frontend.sql.functions.numeric.numeric_division import add_exactly
 from frontend.types.datetime import Interval, context_zone
 from frontend.types.interval import interval_key
 from frontend.types.zones import zone_by_name
-
-Value = TypeVar("Value", int, Decimal)
 
 
 def _zero_step() -> SqlError:
@@ -51,7 +48,9 @@ def generate_numerics(start: Decimal, stop: Decimal, step: Decimal = Decimal(1))
     return _series(start, stop, step, lambda current: add_exactly(current, step))
 
 
-def _series(start: Value, stop: Value, direction: Value, advance: Callable[[Value], Value]) -> Iterator[Value]:
+def _series[Value: (int, Decimal)](
+    start: Value, stop: Value, direction: Value, advance: Callable[[Value], Value]
+) -> Iterator[Value]:
     current = start
     while current <= stop if direction > 0 else current >= stop:
         yield current

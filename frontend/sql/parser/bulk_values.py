@@ -52,7 +52,6 @@ CHUNK_CHARACTERS_MAX = 1 << 20
 _BEGINNING = re.compile(r"\bVALUES\s*(?=\()", re.IGNORECASE)
 # The pattern starts with one character class and uses lookbehind to determine which character matched, so that the
 # regex engine skips all other characters quickly. A minus is part of a number only if no operator follows the number.
-# The optional groups are not possessive, because Python 3.11.2 would keep the part of one that has failed to match.
 _VALUE = re.compile(
     r"""(['0-9$\-nNtTfFeEdD](?:(?<=[0-9])(?<![\w$.].)[0-9]*+(?:\.[0-9]++)?(?:[eE][+-]?[0-9]++)?(?![\w$.])|"""
     r"""(?<=')[^']*+(?>''[^']*+)*+'|(?<=[(,\s]-)[0-9]++(?:\.[0-9]++)?(?:[eE][+-]?[0-9]++)?(?=\s*[,)])|"""
@@ -205,7 +204,7 @@ def _shape_of(pieces: Sequence[str]) -> _Shape | None:
 
     # The row's text, with marks for the values, must have nothing that the split could have misread.
     marks = ["\0s" if value[-1] == "'" else "\0i" for value in pieces[1 : 3 * len(depths) : 3]]
-    key = "".join(map(add, separators, [*marks, ""]))
+    key = "".join(map(add, separators, [*marks, ""], strict=False))
     if '"' in key or is_unusual(key):
         return None
 

@@ -32,7 +32,6 @@ _NEXT = re.compile(
     rf"""--[^\n\r]*|"[^"]*"?|(?P<comment>/\*)|(?P<opening>'|(?<![{_WORD}$])(?:[bBeExX]|[uU]&)')"""
     rf"""|(?<![{_WORD}$])(?P<tag>\$(?![0-9])[{_WORD}]*+\$)"""
 )
-# Python before 3.11.5 can match a group with a possessive quantifier wrongly, but not an atomic group.
 _WITH_ESCAPES = re.compile(r"'((?>(?:[^'\\]+|''|\\.)*))'", re.DOTALL)
 _BITS = re.compile(r"'([^']*+)'")
 _ESCAPE = re.compile(r"\\.", re.DOTALL)

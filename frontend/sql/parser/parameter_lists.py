@@ -12,14 +12,12 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from frontend.sql.parser import ast
 from frontend.sql.parser.fingerprint import LIST_ITEMS_MIN, without_comments
 from frontend.sql.parser.statements import Parsed, parse
 from storage.optimizations import ENABLED
-
-Item = TypeVar("Item")
 
 PARAMETERS_MAX = 65535
 LISTS_MAX = 16
@@ -66,7 +64,7 @@ class ParameterLists(NamedTuple):
         """Return the text under which the template is cached. No statement has this text, because it contains NUL."""
         return f"{self.template}\0{[each.number for each in self.lists]}"
 
-    def gathered(self, items: Sequence[Item]) -> list[Item | list[Item]]:
+    def gathered[Item](self, items: Sequence[Item]) -> list[Item | list[Item]]:
         """Convert one item for each of the client's parameters to one for each of the template's."""
         found: list[Item | list[Item]] = [*items]
         for each in reversed(self.lists):

@@ -8,15 +8,13 @@ PostgreSQL's grammar: in `a JOIN b JOIN c ON ... ON ...`, the first ON joins b a
 from __future__ import annotations
 
 from abc import abstractmethod
-from typing import Literal, TypeVar, cast
+from typing import Literal, cast
 
 from frontend.errors import SqlError, unsupported
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast import ColumnReference, Expression, FromItem, Select, Target
 from frontend.sql.parser.expressions import CALLS, PRECEDENCE, QUERY_START, SQL_VALUES, ExpressionParser
 from frontend.sql.parser.token_stream import BARE, COLUMN_NAMES, LABELS, TYPE_FUNCTION_NAMES
-
-AnyStatement = TypeVar("AnyStatement", bound=ast.Statement)
 
 JOIN_START = frozenset(("join", "cross", "left", "right", "full", "inner", "natural"))
 # Tokens that can follow a select list item. Before them, `and`, `is` etc. are column aliases and not operators, as in
@@ -130,7 +128,9 @@ class Parser(ExpressionParser):
         self.expect(kind)
         return ast.AsOf(kind, self.expression(), position=position)
 
-    def whole_query(self, statement: AnyStatement, start: int) -> AnyStatement | ast.AsOfQuery:
+    def whole_query[AnyStatement: ast.Statement](
+        self, statement: AnyStatement, start: int
+    ) -> AnyStatement | ast.AsOfQuery:
         """Wrap a top-level statement in an `AsOfQuery` if it ends with AS OF; otherwise return it unchanged.
 
         Args:

@@ -17,17 +17,12 @@ Each production is named after its result. It starts at its first token and cons
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import ParamSpec, TypeVar
 
 from frontend.builtin.keywords import BARE_LABELS, KEYWORDS
 from frontend.errors import SqlError, syntax_error
 from frontend.sql.parser.ast import AsOf, LiftedKind, RelationName, Select
 from frontend.sql.parser.lexer import Tokens
 from frontend.types.integers import parse_integer, saturating_int
-
-_Item = TypeVar("_Item")
-_Word = TypeVar("_Word", bound=str)
-_Arguments = ParamSpec("_Arguments")
 
 # The token types that can be a name in each context: IDENT, and the keywords that PostgreSQL's grammar allows there.
 COLUMN_NAMES = frozenset({"IDENT"} | {word for word, category in KEYWORDS.items() if category in "UC"})
@@ -211,11 +206,11 @@ class TokenStream:
         self.expect(*types)
         return True
 
-    def accept_any(self, *types: _Word) -> _Word | None:
+    def accept_any[Word: str](self, *types: Word) -> Word | None:
         """Consume a token of any of these types and return its type, or None if another token is next."""
         return self.one_of(*types) if self.type in types else None
 
-    def one_of(self, *types: _Word) -> _Word:
+    def one_of[Word: str](self, *types: Word) -> Word:
         """Consume a token of any of these types and return its type, or raise a syntax error."""
         if self.type not in types:
             raise self.error()
@@ -223,29 +218,29 @@ class TokenStream:
         self.advance()
         return taken
 
-    def list_of(
-        self, item: Callable[_Arguments, _Item], *arguments: _Arguments.args, **keywords: _Arguments.kwargs
-    ) -> list[_Item]:
+    def list_of[**Arguments, Item](
+        self, item: Callable[Arguments, Item], *arguments: Arguments.args, **keywords: Arguments.kwargs
+    ) -> list[Item]:
         """Parse `item [, ...]`, calling the production `item` with the given arguments."""
         result = [item(*arguments, **keywords)]
         while self.accept(","):
             result.append(item(*arguments, **keywords))
         return result
 
-    def enclosed(self, item: Callable[[], _Item]) -> _Item:
+    def enclosed[Item](self, item: Callable[[], Item]) -> Item:
         """Parse `( item )`."""
         self.expect("(")
         result = item()
         self.expect(")")
         return result
 
-    def enclosed_list(
-        self, item: Callable[_Arguments, _Item], *arguments: _Arguments.args, **keywords: _Arguments.kwargs
-    ) -> list[_Item]:
+    def enclosed_list[**Arguments, Item](
+        self, item: Callable[Arguments, Item], *arguments: Arguments.args, **keywords: Arguments.kwargs
+    ) -> list[Item]:
         """Parse `( item [, ...] )`."""
         return self.enclosed(lambda: self.list_of(item, *arguments, **keywords))
 
-    def words(self, table: dict[tuple[str, ...], _Word], *, strict: bool = True) -> _Word | None:
+    def words[Word: str](self, table: dict[tuple[str, ...], Word], *, strict: bool = True) -> Word | None:
         """Consume the keyword sequence that matches a key of `table` and return its value, or None.
 
         With `strict`, a partial match raises a syntax error at the first token that does not match.
@@ -259,11 +254,11 @@ class TokenStream:
             raise self.error(self.index + furthest)
         return None
 
-    def phrase(self, phrases: Iterable[_Word]) -> _Word | None:
+    def phrase[Word: str](self, phrases: Iterable[Word]) -> Word | None:
         """Consume and return the first of these phrases, such as "key share", that is next. See `words`."""
         return self.words({tuple(phrase.split()): phrase for phrase in phrases})
 
-    def expect_phrase(self, *phrases: _Word) -> _Word:
+    def expect_phrase[Word: str](self, *phrases: Word) -> Word:
         """Consume and return one of these phrases, or raise a syntax error at the first word that fits none."""
         if (found := self.phrase(phrases)) is None:
             raise self.error()

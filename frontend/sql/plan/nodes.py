@@ -6,9 +6,7 @@ plain one, so only the type checker enforces that nodes are immutable.
 
 import dataclasses
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, TypeVar, dataclass_transform
-
-Node = TypeVar("Node")
+from typing import TYPE_CHECKING, Any, dataclass_transform
 
 NODE_CLASSES: set[type] = set()
 """Every class that was declared with `plan_node`. `walk.py` enters the instances of all of them."""
@@ -18,7 +16,7 @@ NOT_EVALUATED = {"evaluated": False}
 
 
 @dataclass_transform(frozen_default=True, kw_only_default=True, field_specifiers=(dataclasses.field,))
-def plan_node(plain: type[Node]) -> type[Node]:
+def plan_node[Node](plain: type[Node]) -> type[Node]:
     """Make a class a hashable, slotted, keyword-only dataclass, and add it to `NODE_CLASSES`."""
     made = dataclasses.dataclass(slots=True, kw_only=True, unsafe_hash="__hash__" not in vars(plain))(plain)
     NODE_CLASSES.add(made)
@@ -50,7 +48,7 @@ if TYPE_CHECKING:
     from dataclasses import replace as replace  # mypy checks the field names in calls of this function
 else:
 
-    def replace(node: Node, /, **changes: Any) -> Node:
+    def replace[Node](node: Node, /, **changes: Any) -> Node:
         """Return a copy of a node with some fields changed. Unlike `dataclasses.replace`, it is only for nodes."""
         copy = _copiers[type(node)](node)
         for name, value in changes.items():

@@ -23,7 +23,7 @@ from collections.abc import Callable, Hashable, Iterator, Sequence
 from functools import cache
 from itertools import compress, repeat
 from operator import attrgetter, is_, is_not
-from typing import Any, TypeVar
+from typing import Any
 
 from msgspec import Struct
 
@@ -33,8 +33,6 @@ from frontend.sql.plan.nodes import NODE_CLASSES, Summarized, replace
 from frontend.types import oids
 from storage.catalog.objects import FIRST_USER_OID
 from storage.catalog.type_oids import form_of, is_user_type
-
-Node = TypeVar("Node")
 
 SUBQUERIES = (logical.ScalarSubquery, logical.Exists, logical.ArraySubquery, logical.QuantifiedSubquery)
 _CALLS = (logical.Call, logical.SetReturningCall)
@@ -204,7 +202,7 @@ def inputs_of(plan: logical.Plan) -> Iterator[logical.Plan]:
     return (item for item in _walk_until(children, Summarized) if isinstance(item, logical.Plan))
 
 
-def map_children(node: Node, function: Callable[[Any], Any], fields: _Fields = _child_fields) -> Node:
+def map_children[Node](node: Node, function: Callable[[Any], Any], fields: _Fields = _child_fields) -> Node:
     """Return a node or tuple with `function` applied to each child, or the same object if none changes."""
     names = fields[type(node)]
     if names:
@@ -216,12 +214,12 @@ def map_children(node: Node, function: Callable[[Any], Any], fields: _Fields = _
         return replace(node, **changes) if changes else node  # type: ignore[type-var]
     if isinstance(node, tuple) and node:
         items = [function(item) for item in node]
-        if any(map(is_not, items, node)):
+        if any(map(is_not, items, node, strict=False)):
             return tuple(items)  # type: ignore[return-value]
     return node
 
 
-def rewrite(node: Node, function: Callable[[logical.Expression], logical.Expression | None]) -> Node:
+def rewrite[Node](node: Node, function: Callable[[logical.Expression], logical.Expression | None]) -> Node:
     """Return the tree with each expression replaced by the result of `function`, unless that is None.
 
     The traversal enters expressions that were not replaced, but does not enter replacements. Unchanged subtrees are
@@ -231,7 +229,9 @@ def rewrite(node: Node, function: Callable[[logical.Expression], logical.Express
     return result
 
 
-def rewrite_plans(node: Node, function: Callable[[logical.Plan], logical.Plan], *, subqueries: bool = False) -> Node:
+def rewrite_plans[Node](
+    node: Node, function: Callable[[logical.Plan], logical.Plan], *, subqueries: bool = False
+) -> Node:
     """Return the tree with `function` applied to every plan node, bottom up.
 
     The plans of subqueries inside expressions are included only if `subqueries` is set.
@@ -261,7 +261,7 @@ class _Rewriter:
         return self._function(item) if isinstance(item, logical.Plan) else item
 
 
-def substitute(node: Node, replacements: dict[int, logical.Expression]) -> Node:
+def substitute[Node](node: Node, replacements: dict[int, logical.Expression]) -> Node:
     """Return the tree with references to the column ids in `replacements` replaced by their expressions."""
     if not replacements:
         return node
@@ -272,7 +272,7 @@ def substitute(node: Node, replacements: dict[int, logical.Expression]) -> Node:
     return rewrite(node, replacement)
 
 
-def with_constants(node: Node, parameters: Sequence[Any]) -> Node:
+def with_constants[Node](node: Node, parameters: Sequence[Any]) -> Node:
     """Return the tree with its parameters replaced by these values."""
 
     def constant(item: logical.Expression) -> logical.Expression | None:
@@ -414,6 +414,6 @@ def plans_in(plan: logical.Plan) -> Iterator[logical.Plan]:
         yield from plans_in(source)
 
 
-def without_collate(node: Node) -> Node:
+def without_collate[Node](node: Node) -> Node:
     """Return the tree with each `Collate` replaced by its operand."""
     return rewrite(node, lambda item: without_collate(item.operand) if isinstance(item, logical.Collate) else None)

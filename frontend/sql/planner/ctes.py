@@ -22,7 +22,7 @@ def can_be_copied(cte: logical.CteDefinition) -> bool:
     return cte.materialized is False and not walk.contains(cte.plan, logical.With)
 
 
-def renumbered(tree: walk.Node) -> walk.Node:
+def renumbered[Node](tree: Node) -> Node:
     """Copy a tree that contains no WITH, giving new ids to all columns that it produces."""
     ids = {old: next(_new_ids) for old in sorted(walk.defined_columns(tree))}
 
@@ -34,7 +34,7 @@ def renumbered(tree: walk.Node) -> walk.Node:
             return replace(item, columns=tuple([replace(column, id=ids[column.id]) for column in item.columns]))
         return item
 
-    copy: walk.Node = visit(tree)
+    copy: Node = visit(tree)
     return copy
 
 

@@ -143,7 +143,7 @@ def _fold(expression: logical.Call | logical.Cast | logical.ApplyTypmod) -> logi
         if isinstance(expression, logical.ApplyTypmod):
             return _value_with_typmod(expression)
         return _value_of_cast(expression) if isinstance(expression, logical.Cast) else _value_of_call(expression)
-    except (SqlError, ValueTooLarge):
+    except SqlError, ValueTooLarge:
         return expression
 
 

@@ -148,13 +148,17 @@ class _Expansion:
                 # NOT BETWEEN inverts the operators and swaps AND with OR. SYMMETRIC also tests the reversed bounds.
                 names = ("<", ">") if negated else (">=", "<=")
                 ranges = [(node.low, node.high), (node.high, node.low)][: 1 + node.symmetric]
-                tests = [list(map(self._operator, names, [node.operand] * 2, bounds)) for bounds in ranges]
+                tests = [
+                    list(map(self._operator, names, [node.operand] * 2, bounds, strict=False)) for bounds in ranges
+                ]
                 return _joined(negated, [_joined(not negated, pair) for pair in tests])
             case ast.Operator(name="=" | "<>", left=ast.Row(elements=left), right=ast.Row(elements=right)) if not any(
                 map(ast.is_star, left + right)
             ):
                 # Rows are equal if all fields are, and unequal if any field is.
-                return _joined(node.name == "=", list(map(self._operator, [node.name] * len(left), left, right)))
+                return _joined(
+                    node.name == "=", list(map(self._operator, [node.name] * len(left), left, right, strict=False))
+                )
         return None
 
     def _operator(self, name: str, left: ast.Expression, right: ast.Expression) -> ast.Expression:

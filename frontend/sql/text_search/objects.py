@@ -129,13 +129,13 @@ def outside_pg_catalog(catalog: Catalog) -> Iterator[TextSearchObject]:
         )
 
 
-def by_oid(catalog: Catalog, kind: type[Kind], oid: int) -> Kind | None:
+def by_oid[Kind: TextSearchObject](catalog: Catalog, kind: type[Kind], oid: int) -> Kind | None:
     """Return the object of this kind with this OID, or None."""
     item = built_in().get(oid) or next((item for item in outside_pg_catalog(catalog) if item.oid == oid), None)
     return item if isinstance(item, kind) else None
 
 
-def require_oid(catalog: Catalog, kind: type[Kind], oid: int) -> Kind:
+def require_oid[Kind: TextSearchObject](catalog: Catalog, kind: type[Kind], oid: int) -> Kind:
     """Return the object of this kind with this OID, or raise 42704."""
     item = by_oid(catalog, kind, oid)
     if item is None:
@@ -143,7 +143,7 @@ def require_oid(catalog: Catalog, kind: type[Kind], oid: int) -> Kind:
     return item
 
 
-def find(context: Context, kind: type[Kind], names: Sequence[str]) -> Kind | None:
+def find[Kind: TextSearchObject](context: Context, kind: type[Kind], names: Sequence[str]) -> Kind | None:
     """Return the object with a possibly qualified name, or None. Raises 42501 without USAGE on a named schema."""
     for schema_name, schema in searched_schemas(context.catalog, context.search_path, names):
         item = None
@@ -156,7 +156,7 @@ def find(context: Context, kind: type[Kind], names: Sequence[str]) -> Kind | Non
     return None
 
 
-def in_schema(catalog: Catalog, kind: type[Kind], schema: int, name: str) -> Kind | None:
+def in_schema[Kind: TextSearchObject](catalog: Catalog, kind: type[Kind], schema: int, name: str) -> Kind | None:
     """Return the object with this name in the user schema with the OID `schema`, or None."""
     found = (item for item in outside_pg_catalog(catalog) if item.schema == schema and item.name == name)
     return next((item for item in found if isinstance(item, kind)), None)
@@ -168,7 +168,7 @@ def require_parser(names: Sequence[str]) -> None:
         raise SqlError("42704", f'text search parser "{".".join(names)}" does not exist')
 
 
-def require(context: Context, kind: type[Kind], names: Sequence[str]) -> Kind:
+def require[Kind: TextSearchObject](context: Context, kind: type[Kind], names: Sequence[str]) -> Kind:
     """Return the object with a possibly qualified name, or raise 42704."""
     item = find(context, kind, names)
     if item is None:

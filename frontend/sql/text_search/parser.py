@@ -4,8 +4,6 @@ The patterns work on the document's *shape*: a string of the same length in whic
 non-ASCII characters. In the locale C, all of those are letters. Where several types of token begin at the same place,
 the first pattern that matches wins, not the longest.
 
-Repeated groups are atomic rather than possessive, because Python before 3.11.5 matches those wrongly.
-
 Hot path: `words` finds a whole run of ordinary words with two calls of `re`, and no Python code per word.
 """
 

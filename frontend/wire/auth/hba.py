@@ -22,7 +22,7 @@ import ipaddress
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache
-from typing import Literal, NamedTuple, TypeVar, cast, get_args
+from typing import Literal, NamedTuple, cast, get_args
 
 import re2
 
@@ -183,7 +183,6 @@ class FaultyLine(NamedTuple):
 
 Line = tuple[int, list[list[Word]]]
 """A line as (line number, fields), where each field has one or more tokens."""
-Parsed = TypeVar("Parsed")
 
 
 def parse_rules(text: str) -> list[AccessRule | FaultyLine]:
@@ -196,7 +195,7 @@ def parse_mappings(text: str) -> list[NameMapping | FaultyLine]:
     return [_parsed(line, _mapping) for line in _lines(text)]
 
 
-def _parsed(line: Line, parse: Callable[[int, list[list[Word]]], Parsed]) -> Parsed | FaultyLine:
+def _parsed[Parsed](line: Line, parse: Callable[[int, list[list[Word]]], Parsed]) -> Parsed | FaultyLine:
     try:
         return parse(*line)
     except Fault as fault:

@@ -270,7 +270,7 @@ class ScramExchange:
             raise SqlError("08P01", "invalid SCRAM response", detail="Nonce does not match.", severity="FATAL")
         try:
             proof = base64.b64decode(proof_text, validate=True)
-        except (binascii.Error, ValueError):
+        except binascii.Error, ValueError:
             raise _malformed("Malformed proof in client-final-message.") from None
         if len(proof) != 32:
             raise _malformed("Malformed proof in client-final-message.")

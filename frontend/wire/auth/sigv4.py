@@ -160,7 +160,7 @@ def verify_token(token: str, keys: AccessKeys, region: str) -> SignedToken:
             )
         request = _Request("GET", "/", given.items(), {"host": host.lower()})
         key, issued_at = _verify(request, given["X-Amz-Credential"], given["X-Amz-Date"], signature, keys, region)
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         raise NotSigned from None
     _require_current(issued_at, seconds)
     return SignedToken(key, host.lower().partition(":")[0], action, issued_at)
@@ -205,7 +205,7 @@ def verify_request(
         key, issued_at = _verify(
             request, given["Credential"], present["x-amz-date"], given["Signature"], keys, region, service
         )
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         raise NotSigned from None
     _require_current(issued_at, CLOCK_SECONDS_MAX)
     return SignedRequest(key, parameters, signed)

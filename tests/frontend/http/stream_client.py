@@ -66,7 +66,7 @@ async def follow(
                         told = json.loads(line[6:])
                         assert "error" in told or told["cursor"] == identifier
                         yield told
-    except (aiohttp.ClientConnectionError, aiohttp.ClientPayloadError):
+    except aiohttp.ClientConnectionError, aiohttp.ClientPayloadError:
         return
 
 

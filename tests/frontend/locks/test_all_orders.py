@@ -50,7 +50,7 @@ class Transaction:
         self.is_ready = False
         next(self._steps, None)
 
-    def _run(self, script: Script) -> Generator[None, None, None]:
+    def _run(self, script: Script) -> Generator[None]:
         table, owner = self._table, self.owner
         for strength in script:
             try:
@@ -74,7 +74,7 @@ class World:
 
     def __init__(self, regions: str, scripts: tuple[Script, ...]) -> None:
         self.nodes = [Node(name, region) for name, region in zip("abc", regions, strict=False)]
-        self.transactions = list(map(Transaction, self.nodes, scripts))
+        self.transactions = list(map(Transaction, self.nodes, scripts, strict=False))
         self.ends: list[Link] = [end for pair in combinations(self.nodes, 2) for end in channel(*pair, None)]
         for end in self.ends:
             end.node.table.peers.probes = False

@@ -20,7 +20,7 @@ from frontend.offload.tasks import COPY_WAIT, PARK, SLICE_SECONDS, TICK, WRITABL
 from journal.errors import NodeFatal
 from storage import waiting
 
-Steps = Generator[Signal, None, None]
+Steps = Generator[Signal]
 
 
 class FakeConnection:

@@ -557,7 +557,7 @@ def test_work_is_not_offloaded_while_it_waits(monkeypatch: pytest.MonkeyPatch) -
 def test_work_is_measured_in_cpu_time() -> None:
     """To the wall clock, sleeping looks the same as waiting for a CPU."""
 
-    def work() -> Generator[object, None, None]:
+    def work() -> Generator[object]:
         for _ in range(3):
             time.sleep(offloadable.WORK_SECONDS_MAX)
             yield TICK

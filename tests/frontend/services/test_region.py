@@ -54,7 +54,8 @@ class Network:
             await asyncio.sleep(0.001)
 
     async def stop(self, name: str) -> None:
-        if self.nodes.pop(name, None):
+        if node := self.nodes.pop(name, None):
+            node._has_left = True  # A process that has ended does not connect again when its links close.
             await self.endpoints[name].close()
 
     def silence(self, name: str, *, is_silent: bool = True) -> None:

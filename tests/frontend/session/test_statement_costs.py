@@ -18,8 +18,6 @@ from pathlib import Path
 from types import FrameType
 from typing import Any
 
-import pytest
-
 from frontend.wire.codec.messages import message
 from journal import invariants
 from tests.frontend.bench_transactions import SCRIPTS, STATEMENTS, SYNC, TAIL
@@ -77,7 +75,6 @@ async def _bytecodes(client: Client, data: bytes) -> int:
     return count
 
 
-@pytest.mark.skipif(sys.version_info[:2] != (3, 11), reason="each version of Python has its own bytecodes")
 def test_bytecodes_per_transaction(tmp_path: Path) -> None:
     counts: dict[tuple[str, str], int] = {}
 

@@ -45,7 +45,7 @@ def test_no_statement_visits_every_table(monkeypatch: pytest.MonkeyPatch) -> Non
             [_calls(session, text.format(n=n, parent=0)) for text in (*LOAD, *CHANGES)]
             for n, _ in zip(numbers, range(3), strict=False)  # The first round adds the new tables to the indexes.
         ]
-        measured.append([*map(min, *rounds)])
+        measured.append([*map(min, *rounds, strict=False)])
     growth = {text: large - small for text, small, large in zip((*LOAD, *CHANGES), *measured, strict=True)}
     assert {text: more for text, more in growth.items() if more >= LARGE - SMALL} == {}
 

@@ -80,7 +80,7 @@ def test_no_collation_makes_a_condition_fail_on_a_hidden_row() -> None:
             rows = f'select id, s::{left} collate "{one}" x, s::{right} collate "{other}" y from v'
             try:
                 connection.execute(f"select from ({rows}) z where id <> 3 or {condition}".encode())
-            except (psycopg.NotSupportedError, psycopg.errors.IndeterminateCollation):
+            except psycopg.NotSupportedError, psycopg.errors.IndeterminateCollation:
                 continue  # It fails without any row.
             connection.execute(f"select from ({rows}) z where id <> 2 or {condition}".encode())
             ran_count += 1

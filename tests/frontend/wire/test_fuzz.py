@@ -65,7 +65,7 @@ def test_random_bytes(method: str) -> None:
                 client.send(stream[cut:])
                 if rng.random() < 0.3:
                     client.read_until_ready()
-            except (OSError, AssertionError):
+            except OSError, AssertionError:
                 pass  # the server closed the connection, or its response is truncated
             client.close()
             if number % 20 == 0:

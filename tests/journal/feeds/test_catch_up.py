@@ -622,7 +622,7 @@ def test_raft_log_reset_is_atomic(loss: Loss) -> None:
                 log.add(b"\x10next", 1001, 7)
                 log.fsync()
                 finished = True
-            except (NodeFatal, OSError):
+            except NodeFatal, OSError:
                 finished = False
             disk._failures.clear()
             disk.crash(Random(after), loss)

@@ -57,7 +57,7 @@ def namespace() -> Iterator[str]:
     link, far = f"bo{os.getpid()}a", f"bo{os.getpid()}b"
     try:
         ip("netns", "add", NAMESPACE)
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         pytest.skip("no right to make a network namespace")
     try:
         ip("link", "add", link, "type", "veth", "peer", "name", far, "netns", NAMESPACE)

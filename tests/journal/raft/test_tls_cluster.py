@@ -84,7 +84,7 @@ def test_three_members_and_a_follower_over_tls(tmp_path: Path) -> None:
                 write_frame(writer, hello)
                 received = await asyncio.wait_for(reader.read(), 5)
                 writer.close()
-            except (ssl.SSLError, ConnectionError, TimeoutError):
+            except ssl.SSLError, ConnectionError, TimeoutError:
                 pass
             # A client without TLS may receive the server's TLS alert, which reveals nothing.
             assert b"node-" not in received

@@ -29,7 +29,7 @@ LINUX_NAMES = {
     "errno": r"ENOKEY|EKEY\w+",
 }
 """For each module, the names that macOS lacks, or has with a different behavior."""
-LINUX_FUNCTIONS = r"prctl|syscall|adjtimex|timerfd_\w+|malloc_trim|mallopt|renameat2|fallocate"
+LINUX_FUNCTIONS = r"prctl|syscall|adjtimex|memfd_create|timerfd_\w+|malloc_trim|mallopt|renameat2|fallocate"
 
 
 def _without_proc(call: Callable[..., Any]) -> Callable[..., Any]:

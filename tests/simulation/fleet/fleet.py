@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 from itertools import permutations
-from typing import Any, TypeVar
+from typing import Any
 
 from deploy.control.fleet.admission import join
 from deploy.control.fleet.commands import DRAIN, STATUS, TOKEN, FleetStatus, ask
@@ -40,14 +40,12 @@ RESTART_SECONDS = 1.0
 COMMAND_SECONDS_MAX = 90.0
 POLL_SECONDS = 0.5
 
-Result = TypeVar("Result")
-
 
 class NoAnswer(BorealError):
     """A command has not finished, because its host is down or frozen."""
 
 
-def until(condition: Callable[[], Result], seconds_max: float = 120.0, what: str = "") -> Result:
+def until[Result](condition: Callable[[], Result], seconds_max: float = 120.0, what: str = "") -> Result:
     """Poll until a condition has a true result, and return that. The limit is in virtual time, so it can be tight."""
     deadline = kernel.now + seconds_max
     while not (result := condition()):
@@ -56,7 +54,7 @@ def until(condition: Callable[[], Result], seconds_max: float = 120.0, what: str
     return result
 
 
-def retried(work: Callable[[], Result], seconds_max: float = 180.0) -> Result:
+def retried[Result](work: Callable[[], Result], seconds_max: float = 180.0) -> Result:
     """Repeat an operator's command until it succeeds."""
     deadline = kernel.now + seconds_max
     while True:
@@ -68,7 +66,7 @@ def retried(work: Callable[[], Result], seconds_max: float = 180.0) -> Result:
             time.sleep(1.0)
 
 
-def run_on(computer: Computer, work: Callable[[], Result], seconds_max: float = COMMAND_SECONDS_MAX) -> Result:
+def run_on[Result](computer: Computer, work: Callable[[], Result], seconds_max: float = COMMAND_SECONDS_MAX) -> Result:
     """Run a command in a process of its own, and return its result or raise its error. Raise NoAnswer if it dies."""
     results: list[Result] = []
     errors: list[Exception] = []

@@ -28,7 +28,7 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any, ParamSpec
+from typing import Any
 
 from tests.simulation.fleet.system import standard_library
 from tests.simulation.fleet.system.kernel import Computer, Process, kernel
@@ -41,8 +41,6 @@ SECONDS_MAX = 7200.0
 """The virtual time after which any run has failed."""
 COLLECT_SECONDS = 20.0
 SHOWN_LINES = 150
-
-Parameters = ParamSpec("Parameters")
 
 
 @dataclass(frozen=True)
@@ -103,7 +101,7 @@ def simulate(order: Order) -> Result:
     return result
 
 
-def simulated(test: Callable[Parameters, None]) -> Callable[Parameters, None]:
+def simulated[**Parameters](test: Callable[Parameters, None]) -> Callable[Parameters, None]:
     """Make a test run in the simulation. Its arguments must be plain values, and `TEST_SEED` is its seed."""
 
     @functools.wraps(test)

@@ -16,7 +16,6 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TypeVar
 
 from deploy.control.fleet.commands import ROTATION_STAGE
 from deploy.control.fleet.state import Node, Placement
@@ -40,10 +39,8 @@ REPORT_SECONDS_MAX = 5.0
 
 _SILENCING = frozenset({"killed service", "power failure", "frozen host", "upgrade", "retirement", "lost host"})
 
-Result = TypeVar("Result")
 
-
-def answered(host: Host, command: Callable[[], Result]) -> Result | None:
+def answered[Result](host: Host, command: Callable[[], Result]) -> Result | None:
     """Run a command on a host, and return its result, or None after an error. Judge the lack of any answer."""
     service, began_at = host.service if host.is_serving else None, kernel.now
     try:

@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from deploy.control.fleet import conversion
 from deploy.server.backup.encryption import EncryptingTarget
@@ -32,7 +32,6 @@ SLEEP_SECONDS_MAX = 120.0
 STOP_SECONDS_MAX = 6.0
 IDLE_SECONDS = 3.0
 
-Choice = TypeVar("Choice")
 chance = kernel.chance
 
 LINK_FAULTS: dict[str, Callable[[faults.Path], faults.Block]] = {
@@ -64,7 +63,7 @@ SHAPES = [(EAST,) * 3, (EAST,) * 4, (EAST,) * 4, (EAST,) * 5, REGIONS, REGIONS, 
 LARGE_BYTES = 256 << 10
 
 
-def _some(choices: Sequence[Choice], count_min: int, count_max: int) -> list[Choice]:
+def _some[Choice](choices: Sequence[Choice], count_min: int, count_max: int) -> list[Choice]:
     return chance.sample(choices, chance.randint(count_min, count_max))
 
 

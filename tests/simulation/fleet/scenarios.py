@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Sequence
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import botocore.auth
 import msgspec
@@ -36,7 +36,6 @@ from tests.simulation.fleet.system.kernel import kernel
 NEAR_SECONDS = (0.004,) * 3
 WAIT_SECONDS_MAX = 180.0
 
-Result = TypeVar("Result")
 _hosts: list[Host] = []
 
 
@@ -90,7 +89,7 @@ class Service(aws.Service):
             autocommit=True,
         )
 
-    def _run(self, work: Callable[[], Result]) -> Result:
+    def _run[Result](self, work: Callable[[], Result]) -> Result:
         return run_on(self._host.computer, work)
 
 

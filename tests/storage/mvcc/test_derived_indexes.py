@@ -79,7 +79,7 @@ def history(step_count: int, *more_rows: Write) -> list[Event]:
     writes = [*external_sort.slices(steps, 4), records, []]
     parts = [event(TXID, each, part=number, more=bool(each)) for number, each in enumerate(writes)]
     parts[0].catalog_changes = [TABLE.oid, INDEX.oid]
-    return [catalog_event(1, TABLE), event(2, [*map(row, VALUES, VALUES.values()), *more_rows]), *parts]
+    return [catalog_event(1, TABLE), event(2, [*map(row, VALUES, VALUES.values(), strict=False), *more_rows]), *parts]
 
 
 def stage(view: StorageView | Dealer, parts: list[Event]) -> None:

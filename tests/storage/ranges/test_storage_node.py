@@ -156,7 +156,7 @@ class Storage:
         gone = {old.low for old in self.map if any(map(old.overlaps, changed))} - {new.low for new in changed}
         self.map = {old: nodes for old, nodes in self.map.items() if not any(map(old.overlaps, changed))} | changed
         ranges = [
-            KeyRange(*bounds, tuple(map(RangeReplica, on, on.values())), (), bounds == joins_next)
+            KeyRange(*bounds, tuple(map(RangeReplica, on, on.values(), strict=False)), (), bounds == joins_next)
             for bounds, on in changed.items()
         ]
         writes = [(RANGE_PREFIX + each.low, msgspec.msgpack.encode(each), int(WriteKind.UPDATE)) for each in ranges]

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from sys import float_info
-from typing import TypeVar
 
 from frontend.errors import SqlError
 from frontend.settings.settings import parse_boolean
@@ -16,7 +15,6 @@ from frontend.sql.ddl.arguments.utility_options import boolean_option
 from frontend.sql.parser.ast import Option, SequenceOption
 
 _BOOLEAN = "boolean"
-_Named = TypeVar("_Named", Option, SequenceOption)
 _Range = tuple[float, float]
 
 _AUTOVACUUM: dict[str, str | _Range] = {
@@ -81,7 +79,7 @@ def without_oids(options: Sequence[Option]) -> list[Option]:
     return [option for option in options if option not in said]
 
 
-def without_repeats(options: Sequence[_Named]) -> Iterator[_Named]:
+def without_repeats[Named: (Option, SequenceOption)](options: Sequence[Named]) -> Iterator[Named]:
     """Yield the options in order, and raise 42601 at the first one whose name has already occurred."""
     seen = set()
     for option in options:

@@ -132,7 +132,7 @@ def key_text(view: Tables, key: bytes, value: bytes | None) -> str:
                     try:
                         row = _row_text(table, table_decoder(table.columns)(value), plain_context(catalog))
                         return f"the row {row[:KEY_CHARACTERS_MAX]} of {name}"
-                    except (msgspec.MsgspecError, ValueError, TypeError, LookupError):  # the value itself is damaged
+                    except msgspec.MsgspecError, ValueError, TypeError, LookupError:  # the value itself is damaged
                         pass
                 index = next((each for each in catalog.indexes_of(table) if index_id in each.index_ids), None)
                 kind = f"entry of index {index.name}" if index_id and index is not None else "row"
@@ -221,7 +221,7 @@ class _TableCheck:
         """Decode a stored row. Return None if a value does not have its column's type."""
         try:
             self._encode(row := self._decode(value))
-        except (SqlError, ArithmeticError, LookupError, TypeError, ValueError):
+        except SqlError, ArithmeticError, LookupError, TypeError, ValueError:
             return None
         return row
 

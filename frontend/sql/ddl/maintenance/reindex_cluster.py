@@ -14,7 +14,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from operator import attrgetter
-from typing import TypeVar
 
 import msgspec
 
@@ -35,8 +34,6 @@ from frontend.transaction.transaction import make_readable
 from frontend.types.collations import with_version
 from storage.catalog.objects import INDEX_ID_MAX, Column, Index, KeyPart, Table, is_temporary
 from storage.catalog.partitions import subtree
-
-WithLocale = TypeVar("WithLocale", Column, KeyPart)
 
 
 @executes(ast.Reindex)
@@ -101,7 +98,7 @@ def _renew_keys(environment: DdlEnvironment, node: ast.Reindex, tables: Sequence
         yield from table_rewrite.rewrite_rows(environment, table, after)
 
 
-def _with_versions(parts: tuple[WithLocale, ...]) -> tuple[WithLocale, ...]:
+def _with_versions[WithLocale: (Column, KeyPart)](parts: tuple[WithLocale, ...]) -> tuple[WithLocale, ...]:
     return tuple([msgspec.structs.replace(part, locale=part.locale and with_version(part.locale)) for part in parts])
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Generator, Iterator, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from frontend.errors import SqlError
 from frontend.evaluation.context import plain_context
@@ -19,8 +19,6 @@ from frontend.sql.planner.sampling import Analysis, ColumnStatistics, IndexedExp
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import Table
 from storage.encoding.rows import table_decoder
-
-Item = TypeVar("Item")
 
 SAMPLE_ROWS = 1000
 REMOTE_SAMPLE_ROWS = SAMPLE_ROWS * 3 // 2
@@ -54,7 +52,7 @@ class Sampler:
             self._sample = self._some(self._sample, 2)
             self._every *= 2
 
-    def _some(self, items: Sequence[Item], every: int) -> list[Item]:
+    def _some[Item](self, items: Sequence[Item], every: int) -> list[Item]:
         """Choose one in `every` items at random, preserving their order."""
         if every == 1:
             return list(items)
@@ -81,7 +79,7 @@ class Sampler:
                         break
                     if len(values) % _ROWS_PER_STEP == 0:
                         yield
-            except (SqlError, ValueTooLarge):
+            except SqlError, ValueTooLarge:
                 continue  # The expression needs a session or a privilege, or its values are too large.
             expressions[expression.name] = analyzed_column(expression.column, values, self.rows)
         return Analysis(self.rows, columns, expressions)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -15,10 +15,7 @@ if TYPE_CHECKING:
     from storage.catalog.catalog import Catalog
 
 
-WithColumns = TypeVar("WithColumns", bound=Table | View)
-
-
-def with_column(relation: WithColumns, column: Column) -> WithColumns:
+def with_column[WithColumns: Table | View](relation: WithColumns, column: Column) -> WithColumns:
     """Return the relation with `column` in place of the column that has its number."""
     columns = list(relation.columns)
     columns[column.number - 1] = column

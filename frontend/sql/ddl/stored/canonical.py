@@ -170,7 +170,7 @@ def pin_overloads(tree: ast.Node, routines: Mapping[int, tuple[int, list[int]]],
 
     for node in list(ast.nodes(tree)) if routines else ():
         if isinstance(node, ast.FunctionCall) and node.position in routines:
-            node.arguments = list(map(cast, node.arguments, routines[node.position][1]))
+            node.arguments = list(map(cast, node.arguments, routines[node.position][1], strict=False))
 
 
 def show_casts(tree: ast.Node, binding: StatementBinding) -> None:
@@ -223,7 +223,7 @@ def replace_shorthand(tree: ast.Node, binding: StatementBinding) -> None:
             return ast.Constant("null")
         if types.row_relation(oid) is not None:
             fields = [field.type for field in types.fields(oid) or ()]
-            return _cast(ast.Row(list(map(constructed, fields, value)), explicit=True), oid, types)
+            return _cast(ast.Row(list(map(constructed, fields, value, strict=False)), explicit=True), oid, types)
         if catalog.relation_of_type(oid) is not None:
             if isinstance(value, ShiftedArray):  # No constructor has lower bounds.
                 raise unsupported("a stored literal of an array of a table's rows with a lower bound other than 1")

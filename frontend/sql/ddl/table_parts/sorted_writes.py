@@ -112,7 +112,7 @@ class SortedWrites:
             for writes in self._sort.sorted():
                 if self._may_collide:
                     keys = [last, *map(_key, writes)]
-                    for again in compress(writes, map(eq, keys, keys[1:])):
+                    for again in compress(writes, map(eq, keys, keys[1:], strict=False)):
                         raise DuplicateKey(again)
                     last = keys[-1]
                 if may_pack and writes:

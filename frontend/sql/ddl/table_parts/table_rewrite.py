@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from functools import partial
 from itertools import chain
 from operator import itemgetter
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -66,8 +66,6 @@ PARENT_LOCKS_MAX = 1000
 """Maximum number of referenced rows that the validation of a new foreign key locks."""
 
 Row = list[Any]
-Pause = TypeVar("Pause")
-Result = TypeVar("Result")
 
 _kind = itemgetter(2)
 
@@ -206,7 +204,7 @@ def _may_derive(environment: DdlEnvironment, table: Table, index: Index) -> bool
     return ENABLED.derived_indexes and is_journaled and not is_rewritten_next
 
 
-def as_owner(
+def as_owner[Pause, Result](
     environment: DdlEnvironment, table: Table, work: Generator[Pause, None, Result]
 ) -> Generator[Pause, None, Result]:
     """Run work on a table as its owner, so that the owner's functions do not get a maintainer's privileges."""
@@ -532,7 +530,7 @@ def _rewrite_rows(
     places = [column.number - 1 for column in after.columns if column.not_null and not column.dropped]
     decode = table_decoder(before.columns)
 
-    def rewrite(
+    def rewrite[Result](
         write: Callable[..., Result], target: Transaction, pairs: list[tuple[bytes, bytes]], context: Context
     ) -> Result:
         with context.acting_as(role), environment.draft.showing(visible or environment.draft.catalog):

@@ -189,7 +189,7 @@ def float_to_timestamptz(value: float) -> int:
     seconds = value - 946684800
     try:
         return check_timestamp(round(seconds * MICROSECONDS_PER_SECOND))
-    except (SqlError, OverflowError):
+    except SqlError, OverflowError:
         raise SqlError("22008", f'timestamp out of range: "{value:g}"') from None
 
 

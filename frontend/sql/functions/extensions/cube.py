@@ -135,7 +135,7 @@ def subset(value: bytes, array: list[Any]) -> bytes:
 @scalar("cube.cube_size(cube)")
 def volume(value: bytes) -> float:
     first, second = unpack_cube(value)
-    return 0.0 if first is second or not first else math.prod(map(abs, map(operator.sub, first, second)))
+    return 0.0 if first is second or not first else math.prod(map(abs, map(operator.sub, first, second, strict=False)))
 
 
 @scalar("cube.cube_union(cube,cube)")
@@ -162,7 +162,9 @@ def contains(outer: bytes, inner: bytes) -> bool:
     """Check whether the first cube contains the second, in the dimensions that the second has."""
     (lows, highs), (first, second) = limits(unpack_cube(outer)), (corners := unpack_cube(inner))
     inner_lows, inner_highs = limits(corners)
-    sticks_out = any(map(operator.gt, lows, inner_lows)) or any(map(operator.lt, highs, inner_highs))
+    sticks_out = any(map(operator.gt, lows, inner_lows, strict=False)) or any(
+        map(operator.lt, highs, inner_highs, strict=False)
+    )
     return not (sticks_out or any(first[len(lows) :]) or any(second[len(lows) :]))
 
 

@@ -71,7 +71,7 @@ def soundex(text: str) -> str:
 @scalar("fuzzystrmatch.difference(text,text)")
 def difference(left: str, right: str) -> int:
     """Return the number of positions in which the Soundex codes agree."""
-    return sum(map(str.__eq__, soundex(left).ljust(4), soundex(right).ljust(4)))
+    return sum(map(str.__eq__, soundex(left).ljust(4), soundex(right).ljust(4), strict=False))
 
 
 # A rule is pattern:code, or pattern:code/alternative. The code "=" is the last letter matched. In a pattern, _ is a

@@ -160,7 +160,7 @@ def from_array(texts: Texts) -> str:
     elif len(texts) % 2:
         raise SqlError("2202E", "array must have even number of elements")
     flat = list(flatten(texts))
-    return hstore_of(map(_named, flat[::2], flat[1::2]))
+    return hstore_of(map(_named, flat[::2], flat[1::2], strict=False))
 
 
 @scalar("hstore.hstore(_text,_text)")
@@ -172,7 +172,7 @@ def from_arrays(names: Texts | None, texts: Texts | None) -> str | None:
             raise SqlError("2202E", "wrong number of array subscripts")
     if texts is not None and (len(texts), lower_bounds(texts)) != (len(names), lower_bounds(names)):
         raise SqlError("2202E", "arrays must have same bounds")
-    return hstore_of(map(_named, names, texts if texts is not None else [None] * len(names)))
+    return hstore_of(map(_named, names, texts if texts is not None else [None] * len(names), strict=False))
 
 
 @scalar("hstore.hstore(record)", context=True, typed=True)

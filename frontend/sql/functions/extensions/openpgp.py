@@ -307,7 +307,7 @@ def dearmor(text: str) -> bytes:
         data = base64.b64decode("".join(lines[start:end]), validate=True)
         if not hmac.compare_digest(base64.b64decode(lines[end][1:]), _checksum(data)):
             raise ValueError(lines[end])
-    except (StopIteration, ValueError):
+    except StopIteration, ValueError:
         raise SqlError("39000", "Corrupt ascii-armor") from None
     return data
 

@@ -66,7 +66,7 @@ def _products(kind: VectorType, left: bytes, right: bytes) -> tuple[float, float
             return product, rounded * rounded_square
     one, two = _pair(kind, left, right)
     squares = round_to_float4(math.hypot(*one) ** 2) * _repeated_operand(right)[2]
-    return round_to_float4(sum(map(operator.mul, one, two))), squares
+    return round_to_float4(sum(map(operator.mul, one, two, strict=False))), squares
 
 
 def _squared_distance(kind: VectorType, left: bytes, right: bytes) -> float:
@@ -86,7 +86,7 @@ def _cosine_distance(kind: VectorType, left: bytes, right: bytes) -> float:
 
 
 def _l1_distance(kind: VectorType, left: bytes, right: bytes) -> float:
-    return round_to_float4(sum(map(abs, map(operator.sub, *_pair(kind, left, right)))))
+    return round_to_float4(sum(map(abs, map(operator.sub, *_pair(kind, left, right), strict=False))))
 
 
 _DISTANCES: dict[str, Callable[[VectorType, bytes, bytes], float]] = {
@@ -100,7 +100,7 @@ _DISTANCES: dict[str, Callable[[VectorType, bytes, bytes], float]] = {
 
 
 def _arithmetic(kind: VectorType, operation: Callable[[float, float], float], left: bytes, right: bytes) -> bytes:
-    exact = list(map(operation, *_pair(kind, left, right)))
+    exact = list(map(operation, *_pair(kind, left, right), strict=False))
     try:
         result = kind.value_of(exact)
     except SqlError:
@@ -157,7 +157,7 @@ class _Average:
         numbers = elements(*arguments)
         if self._count and len(numbers) != len(self._totals):
             raise SqlError("22000", f"expected {len(self._totals)} dimensions, not {len(numbers)}")
-        self._totals = tuple(map(operator.add, self._totals, numbers)) if self._count else numbers
+        self._totals = tuple(map(operator.add, self._totals, numbers, strict=False)) if self._count else numbers
         self._count += 1
 
     def result(self) -> bytes | None:

@@ -228,7 +228,7 @@ def _length(segment: Segment) -> float:
 
 
 def _have_same_ends(one: Segment, other: Segment) -> bool:
-    return all(map(is_same_point, one, other))
+    return all(map(is_same_point, one, other, strict=False))
 
 
 def _closest_to_point(segment: Segment, point: Point) -> Point | None:
@@ -295,7 +295,7 @@ def _box_area(box: Box) -> float:
 
 
 def _combined(upper: Function, lower: Function, one: Box, other: Box) -> Box:
-    return tuple(map(upper, other[0], one[0])), tuple(map(lower, other[1], one[1]))
+    return tuple(map(upper, other[0], one[0], strict=False)), tuple(map(lower, other[1], one[1], strict=False))
 
 
 def _intersection(one: Box, other: Box) -> Box | None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple, Protocol
 
 from frontend.builtin.registry import scalar
 from frontend.errors import SqlError
@@ -17,8 +17,6 @@ from frontend.sql.executor.large_objects import OBJECT_BYTES_MAX, LargeObject, L
 
 INV_WRITE, INV_READ = 0x20000, 0x40000
 SEEK_SET, SEEK_CUR, SEEK_END = range(3)
-
-Function = TypeVar("Function", bound=Callable[..., Any])
 
 
 class Descriptor(NamedTuple):
@@ -45,7 +43,7 @@ class Session(Protocol):
     def replace(self, number: int, descriptor: Descriptor | None) -> None: ...
 
 
-def _in_session(*signatures: str, **keywords: str) -> Callable[[Function], Function]:
+def _in_session[Function: Callable[..., Any]](*signatures: str, **keywords: str) -> Callable[[Function], Function]:
     def register(function: Function) -> Function:
         @scalar(*signatures, context=True)
         def call(context: Context, *arguments: Any) -> Any:

@@ -24,7 +24,7 @@ def create_webhook(
 
 
 @scalar("sys.drop_webhook(text)", context=True, blocking=True)
-def drop_webhook(context: Context, name: str) -> Generator[float, None, None]:
+def drop_webhook(context: Context, name: str) -> Generator[float]:
     """Stop sending to a webhook and discard its undelivered messages."""
     yield from context.system.change_webhooks("drop_webhook", name)
 
@@ -36,6 +36,6 @@ def resend_webhook_failures(context: Context, name: str) -> Generator[float, Non
 
 
 @scalar("sys.resume_webhook(text)", context=True, blocking=True)
-def resume_webhook(context: Context, name: str) -> Generator[float, None, None]:
+def resume_webhook(context: Context, name: str) -> Generator[float]:
     """Resume a webhook paused by a [restore](../guides/backups.md#after-a-restore), from its backed-up position."""
     yield from context.system.change_webhooks("resume_webhook", name)

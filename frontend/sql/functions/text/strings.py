@@ -101,7 +101,7 @@ scalar("initcap(text)")(ASCII.initcap)
 
 @scalar("substr(text,int4,int4)", "substr(bytea,int4,int4)")
 @scalar("substring(text,int4,int4)", "substring(bytea,int4,int4)", "substring(bit,int4,int4)")
-def substring(text: AnyStr, start: int, count: int) -> AnyStr:
+def substring[AnyStr: (bytes, str)](text: AnyStr, start: int, count: int) -> AnyStr:
     if count < 0:
         raise SqlError("22011", "negative substring length not allowed")
     return text[max(start - 1, 0) : max(start - 1 + count, 0)]
@@ -109,7 +109,7 @@ def substring(text: AnyStr, start: int, count: int) -> AnyStr:
 
 @scalar("substr(text,int4)", "substr(bytea,int4)")
 @scalar("substring(text,int4)", "substring(bytea,int4)", "substring(bit,int4)")
-def substring_from(text: AnyStr, start: int) -> AnyStr:
+def substring_from[AnyStr: (bytes, str)](text: AnyStr, start: int) -> AnyStr:
     return text[max(start - 1, 0) :]
 
 
@@ -124,7 +124,7 @@ def right(text: str, count: int) -> str:
 
 
 @scalar(*[f"overlay({kind},{kind},int4{count})" for kind in ("text", "bytea", "bit") for count in ("", ",int4")])
-def overlay(whole: AnyStr, replacement: AnyStr, start: int, count: int | None = None) -> AnyStr:
+def overlay[AnyStr: (bytes, str)](whole: AnyStr, replacement: AnyStr, start: int, count: int | None = None) -> AnyStr:
     """Implement SQL's overlay for text, bytea and bit: replace `count` units from the 1-based `start`."""
     count = len(replacement) if count is None else count
     if start <= 0:
@@ -135,7 +135,7 @@ def overlay(whole: AnyStr, replacement: AnyStr, start: int, count: int | None = 
 
 
 @scalar("strpos(text,text)", "position(text,text)", "position(bytea,bytea)")
-def strpos(text: AnyStr, part: AnyStr) -> int:
+def strpos[AnyStr: (bytes, str)](text: AnyStr, part: AnyStr) -> int:
     return text.find(part) + 1
 
 
@@ -159,17 +159,17 @@ def split_part(text: str, delimiter: str, number: int) -> str:
 
 
 @scalar("btrim(text,text)", "btrim(bytea,bytea)")
-def btrim(text: AnyStr, characters: AnyStr) -> AnyStr:
+def btrim[AnyStr: (bytes, str)](text: AnyStr, characters: AnyStr) -> AnyStr:
     return text.strip(characters) if characters else text
 
 
 @scalar("ltrim(text,text)", "ltrim(bytea,bytea)")
-def ltrim(text: AnyStr, characters: AnyStr) -> AnyStr:
+def ltrim[AnyStr: (bytes, str)](text: AnyStr, characters: AnyStr) -> AnyStr:
     return text.lstrip(characters) if characters else text
 
 
 @scalar("rtrim(text,text)", "rtrim(bytea,bytea)")
-def rtrim(text: AnyStr, characters: AnyStr) -> AnyStr:
+def rtrim[AnyStr: (bytes, str)](text: AnyStr, characters: AnyStr) -> AnyStr:
     return text.rstrip(characters) if characters else text
 
 
@@ -217,7 +217,7 @@ def repeat(text: str, count: int) -> str:
 
 
 @scalar("reverse(text)", "reverse(bytea)")
-def reverse(text: AnyStr) -> AnyStr:
+def reverse[AnyStr: (bytes, str)](text: AnyStr) -> AnyStr:
     return text[::-1]
 
 

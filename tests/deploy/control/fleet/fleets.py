@@ -260,7 +260,7 @@ class Fleet:
                 with self.connect(number, cluster) as connection:
                     cursor = connection.execute(statement.encode())
                     return cursor.fetchall() if cursor.description else []
-            except (psycopg.errors.CannotConnectNow, psycopg.errors.SerializationFailure):
+            except psycopg.errors.CannotConnectNow, psycopg.errors.SerializationFailure:
                 time.sleep(0.2)
             except psycopg.OperationalError as error:  # The error of a login has no SQLSTATE.
                 if not any(text in str(error) for text in ("cannot reach a quorum", "service is shutting down")):

@@ -22,7 +22,10 @@ from deploy.control.service.clusters import Cluster
 from tests.deploy.control.fleet.one_host import context_with
 
 SLOTS = Slot("east", "full", "e"), Slot("ohio", "full", "o"), Slot("west", "witness", "e")
-NODES = (*map(Node, (1, 2, 3), ("voter", "peer", "witness"), SLOTS), Node(4, "standby", SLOTS[0], is_standby=True))
+NODES = (
+    *map(Node, (1, 2, 3), ("voter", "peer", "witness"), SLOTS, strict=False),
+    Node(4, "standby", SLOTS[0], is_standby=True),
+)
 
 
 @pytest.mark.parametrize(

@@ -18,7 +18,7 @@ import time
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import closing
 from pathlib import Path
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 from unittest.mock import Mock
 
 import msgspec
@@ -59,7 +59,6 @@ from tests.server import ScaleOut, Server, free_port
 
 pytestmark = pytest.mark.xdist_group("range uploads")
 
-Result = TypeVar("Result")
 CALL, PUT_FILES, FETCH = UploadChannels._call, FileUploader.put_files, range_copies._fetch
 
 
@@ -149,7 +148,7 @@ class Site:
         peers = [node.peer for node in self.nodes]
         return RangeLocations("shop", "n1", "", None, [RangeLocation(*each, peers) for each in self.ranges])
 
-    def run(self, work: Coroutine[Any, Any, Result]) -> Result:
+    def run[Result](self, work: Coroutine[Any, Any, Result]) -> Result:
         return asyncio.run_coroutine_threadsafe(work, self.loop).result()
 
     def add(self, ranges: list[Bounds] | None = None, **settings: Any) -> Node:

@@ -538,7 +538,7 @@ def test_the_peer_port_is_for_members(tmp_path: Path) -> None:
             reader, writer = await asyncio.open_connection("127.0.0.1", port, ssl=context)
             write_frame(writer, _encode(Hello(PROTOCOL_VERSION, "boreal", "n2")))
             return await asyncio.wait_for(reader.read(), 60)
-        except (ssl.SSLError, ConnectionError):
+        except ssl.SSLError, ConnectionError:
             return b""
 
     with Server(

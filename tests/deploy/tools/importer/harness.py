@@ -97,7 +97,7 @@ class Move:
         """Return the first value of a query in Boreal, or None if there is no row or a table does not exist yet."""
         try:
             return (self.target.execute(query).fetchone() or [None])[0]
-        except (psycopg.errors.UndefinedTable, psycopg.errors.InvalidSchemaName):
+        except psycopg.errors.UndefinedTable, psycopg.errors.InvalidSchemaName:
             return None
 
     def leftovers(self) -> list[tuple[object, ...]]:

@@ -243,7 +243,7 @@ class Kernel:
             thread.due_at = deadline
             heappush(self.timers, (deadline, next(self.order), thread))
 
-        # asyncio keeps its running loop for each real thread, and since Python 3.14 also its running task.
+        # asyncio keeps its running loop and its running task for each real thread.
         loop = asyncio._get_running_loop()
         task = _swap_task(loop, None)
         asyncio._set_running_loop(None)
@@ -283,7 +283,7 @@ class Kernel:
 
 
 def _swap_task(loop: asyncio.AbstractEventLoop | None, task: Any) -> Any:
-    if loop is None or sys.version_info < (3, 14):
+    if loop is None:
         return None
     return vars(asyncio.tasks)["_swap_current_task"](loop, task)
 
