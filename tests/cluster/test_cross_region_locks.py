@@ -301,7 +301,7 @@ def test_table_locks_exclude_each_other_at_every_level(sessions: Sessions, level
 
 def test_a_waiter_is_canceled_and_a_holder_is_terminated_from_another_region(sessions: Sessions) -> None:
     holder, waiter = sessions.near.info.backend_pid, sessions.far.info.backend_pid
-    sessions.near.execute("DROP ROLE IF EXISTS nobody; CREATE ROLE nobody")
+    sessions.near.execute("DROP ROLE IF EXISTS guest; CREATE ROLE guest")
     sessions.near.execute("BEGIN; UPDATE t SET v = 1 WHERE id = 1")
     waiting = sessions.blocked(sessions.far, "UPDATE t SET v = v + 2 WHERE id = 1")
     assert value(sessions.near, f"SELECT pg_cancel_backend({waiter})")
@@ -310,7 +310,7 @@ def test_a_waiter_is_canceled_and_a_holder_is_terminated_from_another_region(ses
 
     waiting = sessions.blocked(sessions.far, "UPDATE t SET v = v + 2 WHERE id = 1")
     with pytest.raises(errors.InsufficientPrivilege):
-        sessions.also_far.execute(f"SET LOCAL ROLE nobody; SELECT pg_terminate_backend({holder})")
+        sessions.also_far.execute(f"SET LOCAL ROLE guest; SELECT pg_terminate_backend({holder})")
     assert value(sessions.observer, f"SELECT pg_terminate_backend(unnest(pg_blocking_pids({waiter})), 60000)")
     waiting.result()
     assert value(sessions.observer, "SELECT v FROM t WHERE id = 1") == 2
