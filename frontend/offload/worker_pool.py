@@ -41,7 +41,7 @@ from frontend.offload import ipc
 from frontend.offload.channel import Channel
 from frontend.offload.child_process import REAP_SECONDS, ChildProcess
 from frontend.offload.interruptible import Offloaded, is_building_shared_cache, offloadable_session, offloaded_to
-from frontend.offload.state_transfer import PACKET_WRITES, ForkBaseline
+from frontend.offload.state_transfer import PACKET_WRITES, ForkBaseline, SessionChanges
 from frontend.offload.tasks import TICK, WRITABLE, Signal, TaskRunner, client_error, schedule_slice
 from frontend.offload.worker import USED, WorkerSide
 from frontend.transaction.lock_requests import confirm_locks
@@ -449,8 +449,7 @@ class Worker:
                     yield TICK
                 else:
                     rest, result = value
-                    rest.apply(session)
-                    yield from self._take_upgrades(rest.upgrades)
+                    yield from self._take_changes(rest)
                     return result
         finally:
             session.tasks.uninterruptible = False
@@ -459,9 +458,10 @@ class Worker:
                 transaction.reads.add_range(*ALL_TABLES)  # The worker has not reported what it read.
             self.end()
 
-    def _take_upgrades(self, upgrades: list[tuple[LockKey, int]]) -> Generator[Signal]:
-        """Raise `MustRetry` if another transaction's lock conflicts with one of these. The retry waits, or skips it."""
-        transaction = self._session.block.transaction
+    def _take_changes(self, changes: SessionChanges) -> Generator[Signal, None, None]:
+        """Apply a worker's changes. Raise `MustRetry` if another's lock conflicts with one that has become stronger."""
+        changes.apply(self._session)
+        transaction, upgrades = self._session.block.transaction, changes.upgrades
         if transaction is None or transaction.lock_manager is None or transaction.results_sent:
             return
         for start in range(0, len(upgrades), PACKET_WRITES):

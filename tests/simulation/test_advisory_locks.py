@@ -66,10 +66,14 @@ def calls(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
 
 @pytest.mark.long
 @pytest.mark.fuzz(5)
-@pytest.mark.parametrize("seed", seeds([13]))
-def test_two_holders_never_both_commit(calls: Counter[str], seed: int) -> None:
-    assert run_seed(seed, PLAN).problems == []
-    assert FUZZ or (calls["take_over"] and calls["_lose"]), calls
+@pytest.mark.parametrize("first", seeds([13]))
+def test_two_holders_never_both_commit(calls: Counter[str], first: int) -> None:
+    """Any change of the messages changes what happens in a seed, so this goes on until a holder has lost its lock."""
+    for seed in range(first, first + 20):
+        assert run_seed(seed, PLAN).problems == []
+        if FUZZ or (calls["take_over"] and calls["_lose"]):
+            return
+    pytest.fail(f"no session has lost its lock: {calls}")
 
 
 @pytest.mark.long

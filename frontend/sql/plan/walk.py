@@ -214,7 +214,7 @@ def map_children[Node](node: Node, function: Callable[[Any], Any], fields: _Fiel
         return replace(node, **changes) if changes else node  # type: ignore[type-var]
     if isinstance(node, tuple) and node:
         items = [function(item) for item in node]
-        if any(map(is_not, items, node, strict=False)):
+        if any(map(is_not, items, node)):  # noqa: B912 - the lengths are equal, and this is a hot path
             return tuple(items)  # type: ignore[return-value]
     return node
 

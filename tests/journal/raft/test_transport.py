@@ -224,12 +224,15 @@ def authority(directory: Path) -> Callable[[str], tuple[ssl.SSLContext, ssl.SSLC
     def certificate(name: x509.Name, key: ec.EllipticCurvePrivateKey, *extensions: x509.ExtensionType) -> bytes:
         builder = x509.CertificateBuilder(root_name, name, key.public_key(), x509.random_serial_number())
         builder = builder.not_valid_before(now - datetime.timedelta(1)).not_valid_after(now + datetime.timedelta(1))
-        for extension in extensions:
+        own_key = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
+        issuer_key = x509.AuthorityKeyIdentifier.from_issuer_public_key(root_key.public_key())
+        for extension in (own_key, issuer_key, *extensions):  # A default context verifies strictly.
             builder = builder.add_extension(extension, critical=isinstance(extension, x509.BasicConstraints))
         return builder.sign(root_key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
 
     root = directory / "root.pem"
-    root.write_bytes(certificate(root_name, root_key, x509.BasicConstraints(ca=True, path_length=None)))
+    signs_certificates = x509.KeyUsage(*[False] * 5, True, *[False] * 3)
+    root.write_bytes(certificate(root_name, root_key, x509.BasicConstraints(True, None), signs_certificates))
 
     def contexts(name: str) -> tuple[ssl.SSLContext, ssl.SSLContext]:
         key = ec.generate_private_key(ec.SECP256R1())
