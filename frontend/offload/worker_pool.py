@@ -458,7 +458,7 @@ class Worker:
                 transaction.reads.add_range(*ALL_TABLES)  # The worker has not reported what it read.
             self.end()
 
-    def _take_changes(self, changes: SessionChanges) -> Generator[Signal, None, None]:
+    def _take_changes(self, changes: SessionChanges) -> Generator[Signal]:
         """Apply a worker's changes. Raise `MustRetry` if another's lock conflicts with one that has become stronger."""
         changes.apply(self._session)
         transaction, upgrades = self._session.block.transaction, changes.upgrades

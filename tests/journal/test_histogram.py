@@ -24,4 +24,4 @@ def test_it_counts_as_prometheus_does(values: list[float]) -> None:
     (family,) = reference.collect()
     buckets = [(sample.labels["le"], sample.value) for sample in family.samples if sample.name == "a_bucket"]
     assert histogram.buckets == buckets
-    assert histogram.total == sum(values)
+    assert histogram.total == next(sample.value for sample in family.samples if sample.name == "a_sum")

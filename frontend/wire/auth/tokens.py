@@ -57,7 +57,8 @@ class Token(NamedTuple):
 def sign(key: Ed25519PrivateKey, role: str, cluster: str, seconds: float) -> str:
     """Create a token for `role` on `cluster` that is valid for `seconds` from now."""
     now = int(time.time())
-    return jwt.encode({"sub": role, "aud": cluster, "iat": now, "exp": now + int(seconds)}, key, ALGORITHM)
+    claims = {"sub": role, "aud": cluster, "iat": now, "exp": now + int(seconds)}
+    return jwt.encode(claims, jwt.Key.load(key, ALGORITHM))
 
 
 def load_public_keys(file: Path) -> list[Ed25519PublicKey]:
@@ -86,9 +87,8 @@ def verify(text: str, keys: Sequence[Ed25519PublicKey], cluster: str) -> Token:
         raise InvalidToken("it is too long")
     for key in keys:
         try:
-            claims = jwt.decode(
-                text, key, [ALGORITHM], options={"verify_exp": False, "verify_iat": False, "verify_aud": False}
-            )
+            bound = jwt.Key.load(key, ALGORITHM)
+            claims = jwt.decode(text, bound, options={"verify_exp": False, "verify_iat": False, "verify_aud": False})
         except jwt.InvalidSignatureError:
             continue
         except jwt.InvalidTokenError as error:

@@ -73,7 +73,7 @@ def _install() -> None:
             delattr(module, name)
         if hasattr(module, "__all__"):
             module.__all__ = [name for name in module.__all__ if hasattr(module, name)]
-    del sys.modules["selectors"]  # `socket` has imported it, and it has chosen epoll
+    assert "selectors" not in sys.modules, "it has chosen epoll"
     builtins.open = io.open = _without_proc(io.open)
     for name in ("open", "stat", "listdir", "scandir", "readlink"):
         setattr(os, name, _without_proc(getattr(os, name)))

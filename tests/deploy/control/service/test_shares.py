@@ -17,6 +17,7 @@ import random
 import shutil
 import socket
 import sys
+import threading
 import time
 from collections.abc import Iterator
 from functools import partial
@@ -95,7 +96,15 @@ def test_only_logins_count_against_an_account(tmp_path: Path) -> None:
 def test_accounts_alternate_in_the_thread(tmp_path: Path) -> None:
     async def run() -> str:
         accounts, order = accounts_of(tmp_path, "ab"), list[str]()
-        await asyncio.gather(*[accounts.compute(name, partial(order.append, name)) for name in "aaaabb"])
+        all_queued = threading.Event()  # Work that has ended before its caller awaits it lets no other call start.
+
+        def work(name: str) -> None:
+            all_queued.wait()
+            order.append(name)
+
+        calls = asyncio.gather(*[accounts.compute(name, partial(work, name)) for name in "aaaabb"])
+        asyncio.get_running_loop().call_soon(all_queued.set)
+        await calls
         return "".join(order)
 
     assert asyncio.run(run()).startswith("ab")

@@ -131,7 +131,7 @@ def test_collector_has_time_and_size_limits() -> None:
     assert run_with_limits(endless, 0.2) == (b"", "timed out after 0.2 s")
     assert time.monotonic() - began < 30
     assert run_with_limits(lambda: "a" * 100, 30, 10) == (b"a" * 10, "truncated to 10 bytes")
-    assert run_with_limits(lambda: str(1 // 0), 30) == (b"", "integer division or modulo by zero")
+    assert run_with_limits(lambda: str(1 // 0), 30) == (b"", "division by zero")
     assert run_with_limits(lambda: "a" * 100_000, 30) == (b"a" * 100_000, "")
 
 

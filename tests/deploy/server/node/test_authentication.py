@@ -175,7 +175,7 @@ def token(key: Ed25519PrivateKey, since: float = 0.0, seconds: float = 900.0, **
     """Return login options with a token that has arbitrary claims, as any holder of the key could sign."""
     now = time.time()
     content = {"sub": "app", "aud": "boreal", "iat": now + since, "exp": now + since + seconds, **claims}
-    return {"password": jwt.encode(content, key, "EdDSA")}
+    return {"password": jwt.encode(content, jwt.Key.load(key, "EdDSA"))}
 
 
 def unsigned(keys: Keys) -> dict[str, str]:
