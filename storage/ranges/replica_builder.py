@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import shutil
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
@@ -34,6 +33,7 @@ from storage.erasure import flush_if_open
 from storage.ranges.joining import join_views
 from storage.ranges.range_map import RangeMap
 from storage.ranges.range_sizes import size_bytes
+from storage.ranges.replica_files import abandon
 from storage.ranges.transfer import LenderBusy, RangeUnavailable, background_turn, fetch_range, require_room
 from storage.view import StorageView
 
@@ -193,7 +193,7 @@ async def join_copies(client: JournalClient, sources: Sequence[tuple[StorageView
     finally:
         for linked in paths:
             if linked != path:
-                shutil.rmtree(linked, ignore_errors=True)
+                abandon(linked)
 
 
 def _require_open(views: Sequence[StorageView]) -> None:

@@ -52,6 +52,15 @@ class ReplicaFiles:
         return renamed
 
 
+def abandon(path: Path) -> None:
+    """Delete the directory of an unfinished view, if it exists.
+
+    An iterator can keep a closed view's RocksDB running. After the rename, that can add no file.
+    """
+    if path.exists():
+        shutil.rmtree(path.rename(path.with_suffix(".old")), ignore_errors=True)
+
+
 async def delete_files(lifetime: Lifetime, path: Path) -> None:
     """Delete a directory as background work, one file at a time, because each may take milliseconds."""
     for file in sorted(path.iterdir()):

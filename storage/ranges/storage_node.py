@@ -66,7 +66,7 @@ from storage.ranges.replica_builder import (
     replay_archived,
     trim_copy,
 )
-from storage.ranges.replica_files import ReplicaFiles, State, delete_files
+from storage.ranges.replica_files import ReplicaFiles, State, abandon, delete_files
 from storage.ranges.reports import ReplicaReport, StorageReport
 from storage.ranges.transfer import RangeLender, RangeUnavailable, background_turn, require_room, room_bytes
 from storage.view import StorageView
@@ -743,7 +743,7 @@ class StorageNode:
                     if source is not None and is_corruption(error):
                         self._on_error(source, error)  # it has the same files
             except asyncio.CancelledError:
-                shutil.rmtree(path, ignore_errors=True)
+                abandon(path)
                 raise
             else:
                 self._spawn_for(replica, replica.view.files.reclaim_space())

@@ -73,6 +73,7 @@ def _install() -> None:
             delattr(module, name)
         if hasattr(module, "__all__"):
             module.__all__ = [name for name in module.__all__ if hasattr(module, name)]
+    os.process_cpu_count = os.cpu_count  # as `os` defines it where there is no sched_getaffinity
     assert "selectors" not in sys.modules, "it has chosen epoll"
     builtins.open = io.open = _without_proc(io.open)
     for name in ("open", "stat", "listdir", "scandir", "readlink"):

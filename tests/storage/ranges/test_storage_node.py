@@ -268,7 +268,10 @@ def test_replicas_equal_the_model_through_splits_merges_moves_and_kills(tmp_path
                 storage.workload.check(view, [view.snapshot, view.horizon])
         await storage.place({bounds: dict.fromkeys(nodes, "serving") for bounds, nodes in storage.map.items()})
         await storage.settle(snapshots=100)
-        await storage.until(lambda: all(storage.folders(name).keys() <= {""} for name in names))
+        try:
+            await storage.until(lambda: all(storage.folders(name).keys() <= {""} for name in names))
+        except TimeoutError:
+            pytest.fail(f"directories are left over: {[storage.folders(name) for name in names]}")
 
     with_storage(tmp_path, work, seed=seed)
 
