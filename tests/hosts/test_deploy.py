@@ -180,7 +180,7 @@ def altered(package: Path, name: str, change: tuple[str, str]) -> Path:
     archive = package.with_name(f"boreal-{name}.tar.gz")
     with tempfile.TemporaryDirectory(dir=package.parent) as temporary:
         with tarfile.open(package) as tar:
-            tar.extractall(temporary)
+            tar.extractall(temporary, filter="tar")  # The default refuses the link to the interpreter.
         old = describe(package)
         tree = Path(temporary) / old.name
         (tree / "package.json").write_bytes(msgspec.json.encode(msgspec.structs.replace(old, name=name, version=name)))
