@@ -25,6 +25,7 @@ from frontend.locks.tokens import (
     ADVISORY_KEYS,
     ALL_TOKENS,
     END,
+    INSERT,
     INTEGER_KEYS,
     RELATION_BITS,
     ROW_BITS,
@@ -57,12 +58,14 @@ class Peer:
         link: None while the node is expected or lost. It then answers nothing.
         is_distant: Whether it is in another region.
         tokens: What this node has of the tokens that the two share.
-        row_bits, relation_bits: Their meaning.
+        earlier: The tokens of the previous link, until the first answer on this one. They serve the weak modes, so
+            that a new link to a slow node stops no writer. They are never given away.
+        row_bits, relation_bits: The meaning of the tokens.
         inbox: Its messages that have not been handled yet, with the monotonic times of their arrival. None waits for
             much longer than `journal.channel.SILENT_SECONDS`, which bounds their number.
     """
 
-    __slots__ = ("inbox", "is_distant", "link", "name", "relation_bits", "row_bits", "tokens")
+    __slots__ = ("earlier", "inbox", "is_distant", "link", "name", "relation_bits", "row_bits", "tokens")
 
     def __init__(self, name: str, link: Channel | None, *, is_distant: bool, is_first: bool) -> None:
         self.name = name
@@ -70,6 +73,7 @@ class Peer:
         self.is_distant = is_distant
         self.row_bits, self.relation_bits = ROW_BITS[is_first], RELATION_BITS[is_first]
         self.tokens = TokenMap()
+        self.earlier: TokenMap | None = None
         self.inbox: deque[tuple[Message, float]] = deque()
 
     def bits(self, key: bytes) -> TokenBits:
@@ -82,8 +86,12 @@ class Peer:
 
     def allows(self, key: bytes, request: int) -> bool:
         """Check whether this node may grant a request for a token key without asking that one. Hot path."""
-        needed = self.bits(key).needed[mode_of(key, self.adapt(request))]
-        return self.tokens.at(key) & needed == needed
+        mode = mode_of(key, self.adapt(request))
+        needed = self.bits(key).needed[mode]
+        if self.tokens.at(key) & needed == needed:
+            return True
+        is_weak = mode == KEY_SHARE or (mode == INSERT and key < INTEGER_KEYS)
+        return is_weak and self.earlier is not None and self.earlier.at(key) & needed == needed
 
 
 class PeerUser(Protocol):
@@ -96,7 +104,7 @@ class PeerUser(Protocol):
 
     def unlocked_spans(self, low: bytes, high: bytes) -> Iterable[Span]: ...
 
-    def shared_keys(self) -> Iterable[bytes]: ...
+    def shareable_keys(self) -> Iterable[bytes]: ...
 
     def awaited_peers(self) -> Iterable[Peer]: ...
 
@@ -188,13 +196,15 @@ class Peers:
         self._opened.add(link)
         self._by_link[link] = peer
         link.on_closed.append(self._on_closed)
+        if (previous := self.by_name.get(name)) is not None:
+            peer.earlier = previous.tokens if previous.earlier is None else previous.earlier
 
         given = []
         for low, high, bits in ((b"", INTEGER_KEYS, peer.row_bits), (INTEGER_KEYS, END, peer.relation_bits)):
             peer.tokens.add(low, high, bits.minted)
             for span in self._user.unlocked_spans(low, high):
                 given += peer.tokens.remove(*span, bits.minted)
-        for key in self._user.shared_keys():
+        for key in self._user.shareable_keys():
             given += peer.tokens.remove(key, key + b"\0", peer.bits(key).given[KEY_SHARE])
         link.send(ANSWER, Answer(0, self.frontier.snapshot, given))
         self._replace(name, peer)
@@ -240,6 +250,7 @@ class Peers:
 
     def _take_rows(self, peer: Peer) -> None:
         peer.tokens.add(b"", ADVISORY_KEYS, ALL_TOKENS)
+        peer.earlier = None
         self._user.peer_changed(peer)
 
     def _forget(self, peer: Peer) -> None:

@@ -263,7 +263,10 @@ class TokenTable(LockTable):
     def handle(self, peer: Peer, message: Message) -> None:
         """Handle a peer's message. The snapshot of an answer has been applied."""
         if isinstance(message, Answer):
+            is_first, peer.earlier = peer.earlier is not None, None
             self._on_answer(peer, message)
+            if is_first:
+                self.grant_unblocked()  # A waiter that has relied on the earlier tokens may have to ask.
         elif isinstance(message, Ask):
             self._stamp = max(self._stamp, message.stamp)
             self._on_ask(peer, message)
@@ -307,10 +310,14 @@ class TokenTable(LockTable):
         if low < high:
             yield low, high
 
-    def shared_keys(self) -> list[bytes]:
-        """Return token keys that are locked here, but not against KEY SHARE, such as a table that has only writers."""
-        keys = map(token_key, islice(self.shares, SEARCHED_MAX))
-        return [key for key in keys if self._is_unused(key, KEY_SHARE)]
+    def shareable_keys(self) -> list[bytes]:
+        """Return token keys in use here on which no lock conflicts with KEY SHARE, such as a table with only writers.
+
+        A waiter does not count, because the peer may be granting that mode with the tokens of an earlier link.
+        """
+        asked = [lock_key(ask.key) for ask in self._asks.values()]
+        keys = islice(chain(self.queues, asked, self.table_modes, self.shares, self.held), SEARCHED_MAX)
+        return [token_key(key) for key in keys if not self.blockers(key, NO_OWNER, KEY_SHARE)]
 
     def _busy_keys(self, low: bytes, high: bytes) -> set[bytes]:
         """Return the token keys in a span that a session of this node has locked, or is about to."""

@@ -35,7 +35,7 @@ from frontend.locks.table import (
     strength_of,
 )
 from frontend.locks.token_table import OrderedWaiter, RemoteOwner, is_private
-from frontend.locks.tokens import END, INTEGER_KEYS
+from frontend.locks.tokens import END, INTEGER_KEYS, token_key
 from tests.simulation.loop import Process, current_process
 
 _ROW_CONFLICTS = {
@@ -150,6 +150,11 @@ class LockChecks:
             request = owner.waiter.request if isinstance(owner.waiter, OrderedWaiter) else strength
         if not table.has(key, owner):
             self._grants.pop((owner, key), None)
+
+        # Old tokens may be void, because the peer has given up on this node. The two have then locked separately.
+        peers, tokens_at = table.peers.by_name.values(), token_key(key)
+        if any(peer.earlier is not None and peer.allows(tokens_at, request) for peer in peers):
+            return
         self._grants.setdefault((owner, key), []).append(request)
 
         for peer in table.peers.by_name.values():

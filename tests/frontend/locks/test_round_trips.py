@@ -146,3 +146,39 @@ def test_a_lock_outlasts_a_broken_link_while_its_nodes_connect_again(
         assert waiter.is_granted
 
     simulate(run())
+
+
+@pytest.mark.parametrize(("key", "strongest"), [(ROWS[0], UPDATE), (RELATIONS[0], ACCESS_EXCLUSIVE)])
+@pytest.mark.parametrize("other_has", ["nothing", "a waiter", "the lock"])
+def test_a_new_link_delays_no_weak_lock_and_grants_none_wrongly(key: LockKey, strongest: int, other_has: str) -> None:
+    async def run() -> None:
+        writing, slow, owner, sharer = Node("a", "north"), Node("b", "south"), Owner(), Owner()
+        writing.reconnect = slow.reconnect = lambda name: None
+
+        def connect() -> tuple[Link, Link]:
+            ends = channel(writing, slow, lambda: 0.04)
+            for end in ends:
+                end.node.adopt(end)
+            return ends
+
+        link, _ = connect()
+        await asyncio.sleep(1)
+        waiter = (
+            slow.table.wait(LockConflict(key, strongest), Owner(), lambda: None) if other_has == "the lock" else None
+        )
+        await asyncio.sleep(1)
+        link.close()
+        await asyncio.sleep(0.1)
+        if other_has == "a waiter":
+            assert slow.table.take(key, sharer, KEY_SHARE)
+            waiter = slow.table.wait(LockConflict(key, strongest), Owner(), lambda: None)
+
+        connect()  # The node with the lower name opens it, and has no answer for a round trip.
+        weak = writing.table.wait(LockConflict(key, KEY_SHARE), owner, lambda: None)
+        assert weak.is_granted == (other_has != "the lock")
+        await asyncio.sleep(1)
+        slow.table.release(sharer)
+        await asyncio.sleep(1)
+        assert waiter is None or waiter.is_granted != weak.is_granted
+
+    simulate(run())
