@@ -41,6 +41,8 @@ TransferCallback = Callable[[Verdict | None], None]
 
 _RETRY_SECONDS = 10.0
 """The minimum interval between automatic transfers. Ordering pauses during each attempt."""
+_SLOW_RETRY_SECONDS = 4.0
+"""The same for a slow leader, which delays every commit anyway. Its links may have lost the last attempt."""
 _TENURE_SECONDS_MIN = 2.0
 """How long a full member leads before it considers an automatic transfer."""
 
@@ -137,7 +139,8 @@ class Transfer:
         # A new leader first collects its peers' reports. A witness serves no clients, so it leaves without delay.
         self._led_since = self._led_since or now
         is_settled = now - self._led_since > _TENURE_SECONDS_MIN
-        if self.holding or not (is_settled or self._consensus.is_witness) or now - self._tried_at < _RETRY_SECONDS:
+        retry_seconds = _SLOW_RETRY_SECONDS if self._slowness.should_hand_over else _RETRY_SECONDS
+        if self.holding or not (is_settled or self._consensus.is_witness) or now - self._tried_at < retry_seconds:
             return
 
         # A witness may have been elected in place of a slow leader, only because the other member lacks a few entries.
