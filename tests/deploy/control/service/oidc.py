@@ -27,7 +27,8 @@ class Issuer(ThreadingHTTPServer):
 
     def token(self, key: object = None, algorithm: str = "ES256", **claims: object) -> str:
         usual = {"iss": self.url, "aud": "sts.amazonaws.com", "sub": "shop:web", "exp": int(time.time()) + 3600}
-        signer = None if algorithm == "none" else jwt.Key.load(self.key if key is None else key, algorithm)
+        key = self.key if key is None else key
+        signer = None if algorithm == "none" else jwt.Key.load(key, algorithm)
         return jwt.encode(usual | claims, signer, algorithm, {"kid": "1"})
 
     def create_role(self, data: Path, name: str) -> dict[str, str]:
