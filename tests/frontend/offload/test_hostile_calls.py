@@ -22,16 +22,18 @@ from tests.tiers import FUZZ, seeds
 pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.xdist_group("hostile")]
 
 MARKS = r"'a' || repeat(U&'\0301\0316', 150000)"
-"""A text that takes minutes to normalize."""
+"""A text that is expensive to normalize."""
+TEXT, MATCHES = "(repeat('a', 100) || 'b')", r"~ '^(a|aa)+(x?)\2$'"
+"""A match that backtracks for years in one call."""
 TEN_GIGABYTES = "array_fill(repeat('x', 1000000), ARRAY[10000])"
 
 
 @pytest.fixture(scope="module")
 def node() -> Iterator[WatchedNode]:
     with closing(WatchedNode()) as watched:
-        watched.session.execute(f"CREATE TABLE marks AS SELECT {MARKS} AS t".encode())
+        watched.session.execute(f"CREATE TABLE marks AS SELECT {TEXT} AS t".encode())
         watched.session.execute(
-            "CREATE TABLE checked (t text CHECK (normalize(t) <> '')); CREATE TABLE lists (a text[])"
+            f"CREATE TABLE checked (t text CHECK (t {MATCHES})); CREATE TABLE lists (a text[])".encode()
         )
         yield watched
 
@@ -43,21 +45,21 @@ def test_a_large_result_of_small_arguments_is_refused(node: WatchedNode, place: 
 
 @pytest.mark.parametrize("place", PLACES)
 def test_a_long_call_times_out(node: WatchedNode, place: str) -> None:
-    assert node.run(PLACES[place].format(f"SELECT length(normalize({MARKS}, NFC))"), 150) == "57014"
+    assert node.run(PLACES[place].format(f"SELECT {TEXT} {MATCHES}"), 150) == "57014"
 
 
 @pytest.mark.parametrize(
     "statement",
     [
         "INSERT INTO checked TABLE marks",
-        "CREATE INDEX ON marks (length(normalize(t)))",
-        "CREATE INDEX CONCURRENTLY ON marks (length(normalize(t)))",
-        "ALTER TABLE marks ADD CHECK (normalize(t) <> '')",
+        f"CREATE INDEX ON marks ((t {MATCHES}))",
+        f"CREATE INDEX CONCURRENTLY ON marks ((t {MATCHES}))",
+        f"ALTER TABLE marks ADD CHECK (t {MATCHES})",
         "SELECT FROM crosstab('SELECT g, 1, 1 FROM generate_series(1, 1e9::int) g') AS c (a int, b int)",
         "SELECT FROM connectby('(SELECT g, g - 1 AS p FROM generate_series(1, 99999) g) t', 'g', 'p', '0', 0)"
         " AS c (g int, p int, level int)",
         "DO $$BEGIN PERFORM crypt('a', gen_salt('bf', 30)); END$$",
-        f"DO $$BEGIN LOOP BEGIN PERFORM normalize({MARKS}); EXCEPTION WHEN OTHERS THEN END; END LOOP; END$$",
+        f"DO $$BEGIN LOOP BEGIN PERFORM {TEXT} {MATCHES}; EXCEPTION WHEN OTHERS THEN END; END LOOP; END$$",
     ],
 )
 def test_a_long_call_times_out_in_other_work(node: WatchedNode, statement: str) -> None:
