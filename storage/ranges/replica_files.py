@@ -13,6 +13,7 @@ Every change of state is one rename, so a crash at any point leaves only complet
 from __future__ import annotations
 
 import shutil
+from contextlib import suppress
 from pathlib import Path
 from typing import Literal
 
@@ -57,8 +58,9 @@ def abandon(path: Path) -> None:
 
     An iterator can keep a closed view's RocksDB running. After the rename, that can add no file.
     """
-    if path.exists():
-        shutil.rmtree(path.rename(path.with_suffix(".old")), ignore_errors=True)
+    with suppress(OSError):  # The caller is handling another error, and the next start deletes what is left.
+        path = path.rename(path.with_suffix(".old"))
+    shutil.rmtree(path, ignore_errors=True)
 
 
 async def delete_files(lifetime: Lifetime, path: Path) -> None:
