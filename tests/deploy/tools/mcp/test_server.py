@@ -610,9 +610,10 @@ def test_trials_need_the_owner_and_are_not_part_of_the_workload(node: Server) ->
             admin.execute("GRANT keeper TO adviser; GRANT CREATE ON SCHEMA public TO adviser")
             assert agent.suggest_indexes(statements=statements)["suggestions"]
             agent.try_change(sql="DELETE FROM owned")
-            for sql in "/* boreal console */ SELECT 1", "TABLE owned":
+            # `query` cancels a statement that exceeds its row limit, and a canceled statement is not counted.
+            for sql in "/* boreal console */ SELECT 1", "TABLE owned LIMIT 1":
                 agent.query(sql=sql)
-            assert [each["query"] for each in agent.top_statements()["statements"]] == ["TABLE owned"]
+            assert [each["query"] for each in agent.top_statements()["statements"]] == ["TABLE owned LIMIT $1"]
         finally:
             admin.execute("DROP EXTENSION pg_stat_statements; DROP TABLE owned")
 
