@@ -116,7 +116,7 @@ def _programs(facts: Facts, package: Package) -> list[Finding]:
     found = []
     if not facts.has_systemd:
         found.append(Finding("systemd is not running on this host"))
-    if package.python not in facts.interpreters:
+    if not package.has_python and package.python not in facts.interpreters:
         has = ", ".join(facts.interpreters) or facts.python
         found.append(
             Finding(f"the package {package.name} is for Python {package.python} in /usr/bin, but this host has {has}")

@@ -11,7 +11,6 @@ from msgspec import Meta
 
 from deploy.control.service.settings import ServiceSettings
 from deploy.server.config import ConfigError, NodeName, load_settings
-from deploy.server.keys.kms import packages_for
 
 DIRECTORY = "/var/lib/boreal-service"
 CONFIGURATION = "/etc/boreal/service.toml"
@@ -37,13 +36,6 @@ class Inventory(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     domain: str
     hosts: Annotated[dict[NodeName, HostEntry], Meta(min_length=3, max_length=1000)]
     settings: dict[str, Any] = {}
-
-    @property
-    def kms_packages(self) -> set[str]:
-        """Return the Python packages that the hosts need for their KMS keys and streams."""
-        keys = [key for each in map(self.service, self.hosts) for key in (each.kms_key, *each.kms_keys_allowed)]
-        has_streams = any(self.service(name).stream_targets_allowed for name in self.hosts)
-        return packages_for(keys) | ({"boto3"} if has_streams else set())
 
     def service(self, name: str) -> ServiceSettings:
         """Return a host's settings, without its seeds. Raise ConfigError if they are invalid."""

@@ -1,10 +1,11 @@
-"""Release packages: one tarball with Boreal and all that a server needs except Python, to unpack on any host.
+"""Release packages: one tarball with Boreal and all that a server needs, to unpack on any host.
 
-    boreal-0.1.0-1a2b3c4d.tar.gz
+    boreal-VERSION-COMMIT-DIGEST.tar.gz
       package.json                            metadata
+      python/…                                the interpreter that built the package (`deploy.hosts.interpreter`)
       lib/python3.14/site-packages/…          Boreal and its dependencies
       systemd → …/deploy/hosts/systemd        the units
-      bin/python3 → /usr/bin/python3.14       the host's interpreter
+      bin/python3 → ../python/bin/python3.14
       bin/boreal                              the command
       bin/activate                            makes this the active release
 
@@ -16,7 +17,8 @@ Boreal itself is copied from the running installation, whether that is a checkou
 its own site-packages, so the server's packages are at the top level there and need no launcher. The dependencies have
 the versions in deploy/constraints.txt, whichever are installed locally. Every download must have a hash from that file.
 
-The name includes a digest of the sources and of all dependency versions, so identical contents get the same name.
+The digest in the name covers the sources, the interpreter and all dependency versions, so it also distinguishes two
+builds of one commit, such as one with uncommitted changes.
 """
 
 from __future__ import annotations
@@ -31,14 +33,15 @@ import subprocess
 import sys
 import tarfile
 import tempfile
-from collections.abc import Collection
+from collections.abc import Callable
 from pathlib import Path
 
 import msgspec
-from packaging.utils import canonicalize_name
+from packaging.version import Version
 
-from deploy import COMMIT_FILE, VERSION, commit
-from deploy.hosts.requirements import DISTRIBUTION, server_requirements
+from deploy import COMMIT_FILE, VERSION, commit, commit_record, committed_at
+from deploy.hosts import interpreter
+from deploy.hosts.requirements import DISTRIBUTION, server_extras, server_requirements
 from journal.errors import BorealError
 from journal.raft.transport import PROTOCOL_VERSION
 
@@ -53,14 +56,24 @@ _PACKAGES = f"lib/python{_PYTHON}/site-packages"
 _FOLDERS = ("journal", "storage", "frontend", "deploy")
 
 _LAUNCHER = """#!/bin/sh
+release=$(dirname "$(dirname "$(readlink -f "$0")")")
+# The interpreter would look for CA certificates where the machine that built it has them.
+for file in /etc/ssl/certs/ca-certificates.crt /etc/pki/tls/certs/ca-bundle.crt /etc/ssl/ca-bundle.pem; do
+    if [ -z "$SSL_CERT_FILE" ] && [ -f "$file" ]; then export SSL_CERT_FILE="$file"; fi
+done
+{library_path}
 # -I: neither the working directory nor PYTHON… variables change what runs.
-exec "$(dirname "$(readlink -f "$0")")/python3" -I -m deploy.cli "$@"
+exec "$release/bin/python3" -I -m deploy.cli "$@"
 """
+_LIBRARY_PATH = 'export LD_LIBRARY_PATH="$release/python/lib${LD_LIBRARY_PATH:+:$LD_LIBRARY_PATH}"'
 
 _ACTIVATE = """#!/bin/sh
 # Activates this release: sets up the symlink, the command, the units and the user. Does not start or restart anything.
 set -e
+umask 022
 release=$(dirname "$(dirname "$(readlink -f "$0")")")
+# The service's user must reach the release, whatever the umask was when these directories were made.
+chmod a+rx /opt/boreal "$(dirname "$release")"
 ln -sfn "$release" /opt/boreal/next
 mv -T /opt/boreal/next /opt/boreal/current
 mkdir -p /etc/sysusers.d /etc/tmpfiles.d /usr/local/bin
@@ -94,11 +107,14 @@ class Package(msgspec.Struct, frozen=True):
     """Metadata of a package's tarball.
 
     Attributes:
-        name: VERSION-DIGEST.
-        python: Python version required in the host's /usr/bin, such as 3.14.
+        name: VERSION-COMMIT-DIGEST.
+        python: Its Python version, such as 3.14.
         machine: CPU architecture, such as x86_64.
         libc: Oldest glibc version that supports everything in the package.
         protocol: Its `PROTOCOL_VERSION`, or 0 if the package does not state it.
+        has_python: Whether it has the interpreter. Those of release 0.2.0 need `python` in the host's /usr/bin.
+        committed_at: Unix time of its commit, or 0 if that is not known.
+        unpacked_bytes: The size of its files, or 0 if the package does not state it.
     """
 
     name: str
@@ -107,62 +123,103 @@ class Package(msgspec.Struct, frozen=True):
     machine: str
     libc: str
     protocol: int = 0
+    has_python: bool = False
+    committed_at: int = 0
+    unpacked_bytes: int = 0
+
+    def is_older_than(self, other: Package) -> bool:
+        """Check whether this has a lower version than `other`, or is known to be an earlier commit of the same."""
+        if self.version != other.version:
+            return Version(self.version) < Version(other.version)
+        if self.has_python != other.has_python:
+            return other.has_python
+        return 0 < self.committed_at < other.committed_at
 
 
-def build(directory: Path, further: Collection[str] = ()) -> Path:
+def build(directory: Path) -> Path:
     """Build a package of the running Boreal into `directory`, unless it already exists, and return its path.
 
-    Args:
-        further: Names of other Python packages to include, such as the client of a KMS.
-
     Raises:
-        PackageError: Boreal is not installed, a further package is not locked, a hash differs, or pip failed.
+        PackageError: Boreal is not installed, a hash differs, pip failed, or the interpreter cannot be copied.
     """
-    requirements, sources = _requirements(further), _sources()
-    name = f"{VERSION}-{_digest(sources, requirements)}"
+    requirements, sources = _requirements(), _sources()
+    name = f"{VERSION}-{commit()}-{_digest(sources, requirements)}"
     tarball = directory / f"boreal-{name}.tar.gz"
     if tarball.exists():
         return tarball
+
+    # Later builds reuse these two parts.
     directory.mkdir(parents=True, exist_ok=True)
-    libraries = _libraries(directory, requirements)
+    locked = _digest({LOCK: (SOURCE / LOCK).read_bytes()}, requirements)
+    libraries = _cached(directory / f"libraries-{locked}", _PACKAGES, lambda into: _install(into, requirements))
+    python = _cached(directory / f"python-{_digest({}, [])}", "python", _copy_interpreter)
+
     with tempfile.TemporaryDirectory(dir=directory) as temporary:
-        tree = Path(temporary) / "tree"
-        own = Path(temporary) / "own"
+        tree, own = Path(temporary, "tree"), Path(temporary, "own")
         for path, content in sources.items():
             (own / path).parent.mkdir(parents=True, exist_ok=True)
             (own / path).write_bytes(content)
-        (own / COMMIT_FILE).write_text(commit())
-        _compile(own)
-        (tree / "bin").mkdir(parents=True)
-        (tree / "bin" / "python3").symlink_to(f"/usr/bin/python{_PYTHON}")
-        for command, text in (("boreal", _LAUNCHER), ("activate", _ACTIVATE)):
-            (tree / "bin" / command).write_text(text)
-            (tree / "bin" / command).chmod(0o755)
-        (tree / "systemd").symlink_to(f"{_PACKAGES}/deploy/hosts/systemd")
-        # Without `home`, the interpreter finds its standard library by following the links to itself.
-        (tree / "pyvenv.cfg").write_text("include-system-site-packages = false\n")
-        about = Package(name, VERSION, _PYTHON, platform.machine(), _libc(libraries), PROTOCOL_VERSION)
+        (own / COMMIT_FILE).write_text(commit_record())
+        _compile(own, _PACKAGES)
+        _write_entry_points(tree, python)
+
+        parts = [(python, "python"), (libraries, _PACKAGES), (own, _PACKAGES)]
+        about = Package(
+            name,
+            VERSION,
+            _PYTHON,
+            platform.machine(),
+            libc=".".join(map(str, max(interpreter.oldest_glibc(python), _oldest_glibc(libraries)))),
+            protocol=PROTOCOL_VERSION,
+            has_python=True,
+            committed_at=committed_at(),
+            unpacked_bytes=sum(file.lstat().st_size for part, _ in parts for file in part.rglob("*")),
+        )
         (tree / ABOUT).write_bytes(msgspec.json.encode(about))
+
         partial = Path(temporary) / tarball.name
         with tarfile.open(partial, "w:gz", compresslevel=1) as tar:
-            for part in (ABOUT, "pyvenv.cfg", "systemd", "bin"):  # `describe` expects the metadata first
-                tar.add(tree / part, f"{name}/{part}", filter=_of_root)
-            for installed in (libraries, own):
-                tar.add(installed, f"{name}/{_PACKAGES}", filter=_of_root)
+            tar.add(tree / ABOUT, f"{name}/{ABOUT}", filter=_of_root)  # `describe` expects the metadata first
+            tar.add(tree, name, filter=lambda each: None if each.name == f"{name}/{ABOUT}" else _of_root(each))
+            for part, place in parts:
+                tar.add(part, f"{name}/{place}", filter=_of_root)
         os.replace(partial, tarball)
     return tarball
 
 
-def _libraries(directory: Path, requirements: list[str]) -> Path:
-    """Install Boreal's dependencies into a directory that later builds reuse, and return that directory."""
-    made = directory / f"libraries-{_digest({LOCK: (SOURCE / LOCK).read_bytes()}, requirements)}"
-    if not made.exists():
-        partial = made.with_suffix(".partial")
+def _write_entry_points(tree: Path, python: Path) -> None:
+    """Create a package's commands and links in `tree`, given the copy of the interpreter."""
+    for folder in ("bin", _PACKAGES):  # A directory without an entry in the tarball would get the host's umask.
+        (tree / folder).mkdir(parents=True)
+    (tree / "bin" / "python3").symlink_to(f"../python/bin/{interpreter.NAME}")
+    (tree / "systemd").symlink_to(f"{_PACKAGES}/deploy/hosts/systemd")
+    # Without `home`, the interpreter finds its standard library by following the links to itself.
+    (tree / "pyvenv.cfg").write_text("include-system-site-packages = false\n")
+
+    # The variable is avoided if possible, because the programs that `boreal service run` starts inherit it.
+    launcher = _LAUNCHER.format(library_path="" if interpreter.finds_its_libraries(python) else _LIBRARY_PATH)
+    for command, text in (("boreal", launcher), ("activate", _ACTIVATE)):
+        (tree / "bin" / command).write_text(text)
+        (tree / "bin" / command).chmod(0o755)
+
+
+def _cached(directory: Path, place: str, fill: Callable[[Path], None]) -> Path:
+    """Return `directory`. If it is missing, have `fill` create it, and compile it for this place in a release."""
+    if not directory.exists():
+        partial = directory.with_suffix(".partial")
         shutil.rmtree(partial, ignore_errors=True)
-        _install(partial, requirements)
-        _compile(partial)
-        os.replace(partial, made)
-    return made
+        fill(partial)
+        _compile(partial, place)
+        os.replace(partial, directory)
+    return directory
+
+
+def _copy_interpreter(directory: Path) -> None:
+    try:
+        interpreter.copy_to(directory)
+    except (OSError, subprocess.CalledProcessError) as error:
+        advice = f"run Boreal with the Python of `uv python install {_PYTHON}`"
+        raise PackageError(f"could not copy {sys.executable} into the package: {error}; {advice}") from error
 
 
 def _install(directory: Path, requirements: list[str]) -> None:
@@ -185,12 +242,12 @@ def locked_requirements() -> dict[str, str]:
     return {line.partition("==")[0]: line for line in lines if not line.startswith("#")}
 
 
-def _compile(directory: Path) -> None:
-    """Compile everything in `directory` to bytecode.
+def _compile(directory: Path, place: str) -> None:
+    """Compile everything in `directory` to bytecode, given its path in a release.
 
     The bytecode records the paths that the files will have on the host, and is never checked against the sources again.
     """
-    named = ("-s", str(directory), "-p", f"{CURRENT}/{_PACKAGES}")
+    named = ("-s", str(directory), "-p", f"{CURRENT}/{place}")
     _run(sys.executable, "compileall", "-q", "-j0", "--invalidation-mode", "unchecked-hash", *named, str(directory))
 
 
@@ -222,23 +279,18 @@ def prune_script(*kept: str) -> str:
     return f'cd {RELEASES}; for each in *; do case "$each" in {"|".join(kept)}) ;; *) rm -rf "$each" ;; esac; done'
 
 
-def _requirements(further: Collection[str] = ()) -> list[str]:
-    """List the direct dependencies of Boreal and of its extras `analytics`, `backup` and `traces`, and `further`."""
+def _requirements() -> list[str]:
+    """List the direct dependencies of Boreal and of all its extras for servers."""
     if not any(importlib.metadata.distributions(name=DISTRIBUTION)):
         raise PackageError(
             f"{DISTRIBUTION} is not installed in this Python environment; install it with pip, or use --package with a "
             "package built elsewhere"
         )
-    found = server_requirements(("analytics", "backup", "traces"))
-    for name in map(canonicalize_name, further):
-        if name not in locked_requirements():
-            raise PackageError(f"{name} cannot be verified, because {LOCK} has no hashes for it; choose boto3 or hvac")
-        found.add(name)
-    return sorted(found)
+    return sorted(server_requirements(server_extras()))
 
 
 def _digest(sources: dict[Path, bytes], requirements: list[str]) -> str:
-    digest = hashlib.sha256("\n".join((platform.machine(), _PYTHON, *requirements)).encode())
+    digest = hashlib.sha256("\n".join((platform.machine(), sys.version, *requirements)).encode())
     for path, content in sources.items():
         digest.update(f"\n{path}\n".encode())
         digest.update(content)
@@ -266,7 +318,7 @@ def _run(python: str, module: str, *arguments: str) -> None:
         raise PackageError(f"python -m {module} failed: {(done.stderr or done.stdout).strip()}")
 
 
-def _libc(libraries: Path) -> str:
+def _oldest_glibc(libraries: Path) -> tuple[int, int]:
     """Return the oldest glibc version that supports every wheel, according to its tags (PEP 600).
 
     A wheel that was compiled locally requires this machine's glibc version.
@@ -276,7 +328,7 @@ def _libc(libraries: Path) -> str:
         tags = [line.removeprefix("Tag: ") for line in file.read_text("utf-8").splitlines() if line.startswith("Tag: ")]
         suits = [_glibc_of(platform_tag) for tag in tags for platform_tag in tag.rsplit("-", 1)[-1].split(".")]
         needed.append(min(suits))
-    return ".".join(str(part) for part in max(needed))
+    return max(needed)
 
 
 def _glibc_of(platform_tag: str) -> tuple[int, int]:
@@ -290,6 +342,8 @@ def _glibc_of(platform_tag: str) -> tuple[int, int]:
 
 
 def _of_root(member: tarfile.TarInfo) -> tarfile.TarInfo:
+    """Give a file to root, and let everyone read it, whatever the operator's umask was."""
+    member.mode = 0o755 if member.mode & 0o100 else 0o644
     member.uid = member.gid = 0
     member.uname = member.gname = "root"
     return member

@@ -21,6 +21,8 @@ UNIT = "boreal-serve"
 COMMAND_SECONDS_MAX = 600.0
 CONNECT_SECONDS_MAX = 10
 _PROBE = Path(__file__).with_name("probe.py")
+_PREAMBLE = 'set -e; umask 022; export PATH="$PATH:/usr/local/bin:/usr/sbin:/sbin"'
+"""Makes a script independent of the host's umask, and of the search path that sshd or sudo has chosen."""
 _SSH_FAILED = 255
 """The exit status of ssh when it has failed itself."""
 
@@ -67,7 +69,7 @@ class Remote:
         Raises:
             RemoteError: The host is unreachable, or the script failed or timed out.
         """
-        quoted = shlex.quote(f"set -e\n{script}")
+        quoted = shlex.quote(f"{_PREAMBLE}\n{script}")
         as_root = f'if [ "$(id -u)" = 0 ]; then exec sh -c {quoted}; else exec sudo -n sh -c {quoted}; fi'
         try:
             done = subprocess.run(

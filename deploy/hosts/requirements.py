@@ -17,6 +17,14 @@ from packaging.utils import canonicalize_name
 DISTRIBUTION = "boreal-db"
 OMITTED = ("locust", "pgcli")
 """Only `boreal load` and the interactive shell need these, which bring a web framework and many other packages."""
+NOT_FOR_SERVERS = ("all", "load", "mcp", "release", "test")
+"""The extras of clients and developers. A host package has every other one, so that it cannot lack a new feature."""
+
+
+def server_extras() -> list[str]:
+    """Return the extras of a host package. Raise PackageNotFoundError if Boreal is not installed."""
+    known = importlib.metadata.distribution(DISTRIBUTION).metadata.get_all("Provides-Extra", [])
+    return [extra for extra in known if extra not in NOT_FOR_SERVERS]
 
 
 def server_requirements(extras: Collection[str]) -> set[str]:

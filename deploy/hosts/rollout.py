@@ -94,6 +94,7 @@ class Rollout(Remotes):
         self._addresses = {name: (each.fleet_host, each.fleet_port) for name, each in self._settings.items()}
         self._texts = inventory.configurations()
         self._releases: dict[str, str] = {}
+        self._downgraded: set[str] = set()
         self._kept = kept
         self._tarball = tarball
         self._say = say
@@ -126,10 +127,13 @@ class Rollout(Remotes):
             findings[name] += map(Finding, self._conflicts(name))
 
             # A running host cannot work with a release of another protocol, so hosts could not be replaced one by one.
-            about = facts.files[PACKAGE_FILE] if needy and facts.is_active else ""
-            if about and msgspec.json.decode(about, type=Package).protocol != packages[needy[0]].protocol:
+            about = facts.files[PACKAGE_FILE]
+            installed = msgspec.json.decode(about, type=Package) if about else None
+            if installed and needy and facts.is_active and installed.protocol != packages[needy[0]].protocol:
                 advice = f"run `systemctl stop {UNIT}` on every host, and then `boreal fleet upgrade`"
                 findings[name].append(Finding(f"{facts.release} speaks another protocol; {FULL_STOP} ({advice})"))
+            if installed and name in packages and packages[name].is_older_than(installed):
+                self._downgraded.add(name)
 
         # Hosts that are all running report their links themselves, in the fleet's status.
         if not all(facts.is_active for facts in self.facts.values()):
@@ -143,8 +147,9 @@ class Rollout(Remotes):
         founding = "restore the fleet" if self.backup else "create a NEW fleet"
         for name, facts in self.facts.items():
             changed = f": {', '.join(self._changed(name))}" if facts.files[CONFIGURATION] else ""
+            install = f"DOWNGRADE from {facts.release} to" if name in self._downgraded else "install"
             steps = {
-                f"install {self._releases[name]}": self._releases[name] != facts.release,
+                f"{install} {self._releases[name]}": self._releases[name] != facts.release,
                 f"write {CONFIGURATION}{changed}": bool(self._changed(name)),
                 "join the fleet" if self._key or plans else founding: not facts.files[KEY_FILE],
                 "restart the service" if facts.is_active else "start the service": self._must_start(name),

@@ -17,15 +17,19 @@ import fcntl
 import os
 import shutil
 import subprocess
-import sys
-import sysconfig
 import time
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from pathlib import Path
 
+from deploy.hosts import interpreter
+
 SUITE = "bookworm"
-PACKAGES = "systemd,systemd-sysv,dbus,libpam-systemd,openssh-server,iproute2,procps,python3,libstdc++6,ca-certificates"
+PACKAGES = (
+    "systemd,systemd-sysv,dbus,libpam-systemd,openssh-server,sudo,iproute2,procps,python3,libstdc++6,ca-certificates"
+)
+SUDO_USER = "operator1"
+"""A user of every host, who may run any command with sudo and without a password."""
 OPERATOR_ADDRESS = "10.0.0.1"
 BOOT_SECONDS_MAX = 120.0
 BLKIO = Path("/sys/fs/cgroup/blkio")
@@ -48,18 +52,12 @@ def run(*command: str | Path, **options: object) -> str:
 
 
 def build(base: Path) -> None:
-    """Build the root file system that all hosts share, unless it is already up to date."""
-    ready, contents = base / ".ready", f"{PACKAGES} {sys.version}"
+    """Build the root file system that all hosts share, unless it is up to date. It has only Debian's own Python."""
+    ready, contents = base / ".ready", f"{PACKAGES} {SUDO_USER}"
     if ready.exists() and ready.read_text() == contents:
         return
     shutil.rmtree(base, ignore_errors=True)
     run("mmdebstrap", "--quiet", "--variant=apt", f"--include={PACKAGES}", SUITE, base)
-
-    # Debian's stable releases have an older Python, so the hosts get this one in the way that the guide describes.
-    assert sys.base_prefix != "/usr", "the hosts need a Python in its own directory, as from `uv python install`"
-    interpreter = f"python{sysconfig.get_python_version()}"
-    shutil.copytree(sys.base_prefix, base / "opt/python", symlinks=True)
-    (base / "usr/bin" / interpreter).symlink_to(f"/opt/python/bin/{interpreter}")
 
     (base / "etc/machine-id").write_text("")
     for unit in _UNNEEDED:
@@ -72,6 +70,11 @@ def build(base: Path) -> None:
     run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key)
     (base / "root/.ssh").mkdir(mode=0o700, exist_ok=True)  # it already exists in newer Debian releases
     shutil.copy(f"{key}.pub", base / "root/.ssh/authorized_keys")
+
+    run("chroot", base, "useradd", "--create-home", "--shell=/bin/bash", "--password=*", SUDO_USER)
+    shutil.copytree(base / "root/.ssh", base / "home" / SUDO_USER / ".ssh")
+    run("chroot", base, "chown", "-R", f"{SUDO_USER}:", f"/home/{SUDO_USER}")
+    (base / "etc/sudoers.d" / SUDO_USER).write_text(f"{SUDO_USER} ALL=(ALL) NOPASSWD: ALL\n")
     ready.write_text(contents)
 
 
@@ -102,7 +105,7 @@ class Machine:
             layers = f"lowerdir={base},upperdir={self._directory / 'disk'},workdir={self._directory / 'work'}"
             run("mount", "-t", "overlay", "overlay", "-o", layers, self.root)
             (self.root / "etc/hostname").write_text(self.name + "\n")
-            (self.root / "etc/hosts").write_text("127.0.0.1 localhost\n")
+            (self.root / "etc/hosts").write_text(f"127.0.0.1 localhost\n127.0.1.1 {self.name}\n")
             network = f"[Match]\nName=host0\n[Network]\nAddress={self.address}/16\nLinkLocalAddressing=no\n"
             (self.root / "etc/systemd/network/10-host0.network").write_text(network)
             if self.features:
@@ -134,6 +137,11 @@ class Machine:
         while self._state() not in ("running", "degraded") or not self._is_reachable():
             assert time.monotonic() < deadline, (self._directory / "console").read_text()
             time.sleep(0.2)
+
+    def add_python(self) -> None:
+        """Install this Python as /usr/bin/python3.N, which the packages of release 0.2.0 and earlier builds need."""
+        interpreter.copy_to(self.root / "opt/python")
+        (self.root / "usr/bin" / interpreter.NAME).symlink_to(f"/opt/python/bin/{interpreter.NAME}")
 
     def run(self, command: str) -> str:
         """Run a shell command on the host as root, and return its output."""
@@ -230,9 +238,11 @@ class Machines:
     Args:
         directory: Holds the hosts' disks and their shared root file system. Only one run at a time can use it.
         addresses: The IP address of each host by name, in 10.0.0.0/16.
+        user: The user that `ssh` logs in as: root or `SUDO_USER`.
     """
 
-    def __init__(self, directory: Path, addresses: dict[str, str]) -> None:
+    def __init__(self, directory: Path, addresses: dict[str, str], user: str = "root") -> None:
+        self.user = user
         self.base = directory / "base"
         self._directory = directory
         self._namespace = f"boreal-{directory.name}"
@@ -270,9 +280,8 @@ class Machines:
         """Return the environment variables with which `ssh` can log in to the hosts."""
         tools = self._directory / "tools"
         tools.mkdir(exist_ok=True)
-        options = (
-            f"-F none -i {self._directory}/key -l root -o UserKnownHostsFile=/dev/null -o StrictHostKeyChecking=no"
-        )
+        login = f"-i {self._directory}/key -l {self.user}"
+        options = f"-F none {login} -o UserKnownHostsFile=/dev/null -o StrictHostKeyChecking=no"
         (tools / "ssh").write_text(f'#!/bin/sh\nexec {shutil.which("ssh")} {options} -o LogLevel=ERROR "$@"\n')
         (tools / "ssh").chmod(0o755)
         return {**os.environ, "PATH": f"{tools}:{os.environ['PATH']}"}

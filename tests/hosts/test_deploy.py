@@ -75,7 +75,7 @@ class Operator:
         """Install and start a member with the guide's settings and these further ones. The third is a witness."""
         name, number = machine.name, int(machine.name[1:])
         (releases := machine.root / "opt/boreal/releases").mkdir(parents=True)
-        run("tar", "-xf", build(self.machines.base.parent / "packages", ["boto3"]), "-C", releases)
+        run("tar", "-xf", build(self.machines.base.parent / "packages"), "-C", releases)
         machine.run("/opt/boreal/releases/*/bin/activate")
         for kind in ("members", "clients"):
             authority, out = self.kept / kind, self.kept / f"{kind}-{name}"
@@ -180,10 +180,10 @@ def altered(package: Path, name: str, change: tuple[str, str]) -> Path:
     archive = package.with_name(f"boreal-{name}.tar.gz")
     with tempfile.TemporaryDirectory(dir=package.parent) as temporary:
         with tarfile.open(package) as tar:
-            tar.extractall(temporary, filter="tar")  # The default refuses the link to the interpreter.
+            tar.extractall(temporary)
         old = describe(package)
         tree = Path(temporary) / old.name
-        (tree / "package.json").write_bytes(msgspec.json.encode(msgspec.structs.replace(old, name=name, version=name)))
+        (tree / "package.json").write_bytes(msgspec.json.encode(msgspec.structs.replace(old, name=name)))
         (node,) = tree.glob("lib/*/site-packages/deploy/server/node/server.py")
         text = node.read_text()
         assert text.count(change[0]) == 1
@@ -192,7 +192,7 @@ def altered(package: Path, name: str, change: tuple[str, str]) -> Path:
             compiled.unlink()
         with tarfile.open(archive, "w:gz", compresslevel=1) as tar:
             tar.add(tree / "package.json", f"{name}/package.json")
-            for part in ("pyvenv.cfg", "systemd", "bin", "lib"):
+            for part in ("pyvenv.cfg", "systemd", "bin", "python", "lib"):
                 tar.add(tree / part, f"{name}/{part}")
     return archive
 

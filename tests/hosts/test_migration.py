@@ -45,6 +45,8 @@ def test_a_cluster_moves_into_a_fleet_on_its_hosts(tmp_path: Path) -> None:
     (place := Path(tempfile.gettempdir()) / "boreal-test-hosts").mkdir(exist_ok=True)
     with closing(Machines(place, ADDRESSES)) as machines, checkout("413cc1c3") as earlier:
         machines.boot()
+        for machine in machines.all:
+            machine.add_python()
         n1, operator = machines.all[0], Operator(machines, tmp_path)
         declare_the_earlier_driver(earlier)
         package = run(sys.executable, "-c", BUILD, place / "packages", cwd=earlier).strip()  # this needs the network

@@ -134,17 +134,16 @@ def _brokered(uri: str, data: bytes, wraps: bool) -> bytes:
 
 
 class Provider(NamedTuple):
-    """A kind of KMS: the pattern of its URIs, the package of its client, and its wrap and unwrap function."""
+    """A kind of KMS: the pattern of its URIs, and its wrap and unwrap function."""
 
     pattern: str
-    package: str
     call: Callable[[str, bytes, bool], bytes]
 
 
 _PROVIDERS = (
-    Provider(r"arn:aws[a-z-]*:kms:[a-z0-9]+(-[a-z0-9]+)*:[0-9]{12}:key/[A-Za-z0-9-]+", "boto3", _aws),
-    Provider(r"vault:[\w-]+(/\w[\w.-]*)+", "hvac", _vault),
-    Provider(r"file:/[^\0\n]+", "", _file),
+    Provider(r"arn:aws[a-z-]*:kms:[a-z0-9]+(-[a-z0-9]+)*:[0-9]{12}:key/[A-Za-z0-9-]+", _aws),
+    Provider(r"vault:[\w-]+(/\w[\w.-]*)+", _vault),
+    Provider(r"file:/[^\0\n]+", _file),
 )
 
 
@@ -154,12 +153,6 @@ def provider_of(uri: str) -> Provider:
         if re.fullmatch(provider.pattern, uri):
             return provider._replace(call=_brokered) if confinement.current else provider
     raise EncryptionError(f"{uri!r} is not a KMS key", f"Write {FORMS}.")
-
-
-def packages_for(patterns: list[str]) -> set[str]:
-    """Return the client packages for the schemes that these keys, or patterns of keys, start with."""
-    schemes = {each.partition(":")[0] for each in patterns}
-    return {each.package for each in _PROVIDERS if each.package and each.pattern.partition(":")[0] in schemes}
 
 
 def _call(uri: str, data: bytes, *, wraps: bool) -> bytes:

@@ -37,7 +37,7 @@ def _connect(file: Path, package: Path | None = None) -> Rollout:
     sockets = Path(keep(tempfile.TemporaryDirectory(prefix="boreal-ssh-")))
 
     def tarball() -> Path:
-        return package or build(kept / "packages", inventory.kms_packages)
+        return package or build(kept / "packages")
 
     return keep(closing(Rollout(inventory, sockets, kept, tarball, click.echo)))
 
@@ -149,17 +149,17 @@ def _run_rollout(
 
 @click.command("package")
 @click.argument("directory", type=click.Path(path_type=Path, file_okay=False))
-@click.option("--with", "further", multiple=True, metavar="NAME", help="Include a KMS client: boto3 or hvac.")
-def hosts_package(directory: Path, further: tuple[str, ...]) -> None:
+@click.option("--with", multiple=True, hidden=True, expose_value=False)  # Release 0.2.0 needed it for KMS clients.
+def hosts_package(directory: Path) -> None:
     """Build a package from the local sources.
 
-    The package runs on hosts with this machine's Python version and CPU architecture, and can also be installed by
-    hand.
+    The package has Python and all features of a server. It runs on hosts with this machine's CPU architecture, and
+    can also be installed by hand.
     """
     from deploy.hosts.package import build
 
     require_linux("`boreal fleet deploy`")
-    click.echo(build(directory, further))
+    click.echo(build(directory))
 
 
 def show_status(inventory: Path, as_json: bool) -> None:

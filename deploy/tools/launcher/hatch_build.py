@@ -25,7 +25,7 @@ class LauncherHook(BuildHookInterface):
         deploy = runpy.run_path(f"{self.root}/deploy/__init__.py")  # the sources are not on sys.path
         if not Path(self.root, deploy["COMMIT_FILE"]).exists():
             recorded = Path(self._temporary.name, "commit")
-            recorded.write_text(deploy["commit"]())
+            recorded.write_text(deploy["commit_record"]())
             build_data["force_include"][str(recorded)] = deploy["COMMIT_FILE"]
 
     def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:

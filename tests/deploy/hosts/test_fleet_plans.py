@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import defaultdict
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -91,6 +92,29 @@ def test_a_wait_ends_only_after_several_unanswered_requests_in_a_row(
         rollout._wait("h0", lambda status: status.problems)
 
 
+@pytest.mark.parametrize(
+    ("installed", "is_downgrade"),
+    [
+        ({"version": "0.10.0", "committed_at": 1}, True),
+        ({"committed_at": 6}, True),
+        ({"committed_at": 4}, False),
+        ({"committed_at": 0, "has_python": False}, False),
+        ({"version": "0.1.0", "committed_at": 6}, False),
+    ],
+)
+def test_a_downgrade_is_announced(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, installed: dict[str, object], is_downgrade: bool
+) -> None:
+    wanted = replace(PACKAGE, has_python=True, committed_at=5)
+    about = msgspec.json.encode(replace(wanted, name="other", **installed)).decode()
+    facts = replace(BARE, is_active=True, release="other", files=defaultdict(str, {KEY_FILE: "k", PACKAGE_FILE: about}))
+    monkeypatch.setattr("deploy.hosts.rollout.describe", lambda _: wanted)
+    monkeypatch.setattr("deploy.hosts.rollout.fetch_facts", lambda *_: (facts, 0.0))
+    rollout = Rollout(read(tmp_path), tmp_path, tmp_path, lambda: tmp_path, print)
+    rollout.inspect_hosts(upgrade=True)
+    assert rollout.plan()["h0"][0] == f"{'DOWNGRADE from other to' if is_downgrade else 'install'} {wanted.name}"
+
+
 def test_what_earlier_releases_had_is_refused(tmp_path: Path) -> None:
     assert "builds before 0.2.0 need a full stop" in inspect(tmp_path, ["k"] * 3, protocol=6)[0]
     assert "full stop" not in inspect(tmp_path, ["k", "k", ""])[0]
@@ -105,7 +129,7 @@ def test_settings(tmp_path: Path) -> None:
     inventory = read(tmp_path, 'settings = { cluster_settings.forked_workers_max = 1, kms_keys_allowed = ["vault:*"] }')
     (tmp_path / "service.toml").write_text(inventory.configurations()["h1"])
     settings = load_settings(ServiceSettings, tmp_path / "service.toml", {}, {})
-    assert (settings.cluster_settings, inventory.kms_packages) == ({"forked_workers_max": 1}, {"hvac"})
+    assert (settings.cluster_settings, settings.kms_keys_allowed) == ({"forked_workers_max": 1}, ("vault:*",))
     for line, text in (('settings.region = "x"', "is derived"), ("settings.idle = 1", "no setting idle")):
         with pytest.raises(ConfigError, match=text):
             read(tmp_path, line)

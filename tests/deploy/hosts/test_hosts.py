@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import platform
 import subprocess
+import sys
+import tomllib
 from pathlib import Path
 
 import pytest
@@ -10,7 +13,7 @@ from msgspec.structs import replace
 from packaging.requirements import Requirement
 
 from deploy.control.service.settings import ServiceSettings
-from deploy.hosts import package
+from deploy.hosts import interpreter, package
 from deploy.hosts.checks import Facts, check_host
 from deploy.hosts.package import Package
 from deploy.hosts.remote import Remote, RemoteError
@@ -81,12 +84,37 @@ def test_hint_for_ssh_needs_no_ssh(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     assert "hosts logs" not in failure.value.next_step
 
 
-def test_the_package_has_the_extras_and_a_client() -> None:
-    names = {Requirement(each).name for each in package._requirements(["boto3"])}
-    assert {"duckdb", "obstore", "pyrage", "boto3", "psycopg"} <= names
-    assert not {"locust", "pgcli", "pytest"} & names
-    with pytest.raises(package.PackageError, match="has no hashes"):
-        package._requirements(["boreal-db"])
+def test_the_package_has_every_extra_that_is_not_for_clients() -> None:
+    extras = tomllib.loads((package.SOURCE / "pyproject.toml").read_text())["project"]["optional-dependencies"]
+    [everything] = extras["all"]
+    features = Requirement(everything).extras
+    assert features == extras.keys() - {"all", "test", "release", "load"}
+
+    names = {Requirement(each).name for each in package._requirements()}
+    assert {Requirement(each).name for extra in features - {"mcp"} for each in extras[extra]} <= names
+    assert {"faiss-cpu", "duckdb", "pyrage", "hvac", "psycopg"} <= names
+    assert not {"locust", "pgcli", "pytest", "mcp", "boreal-db"} & names
+
+
+def test_a_package_with_python_needs_none_on_the_host() -> None:
+    assert check_host(SETTINGS, replace(BARE, interpreters=[]), replace(PACKAGE, has_python=True), 0.0) == []
+
+
+@pytest.mark.long
+def test_the_copy_of_the_interpreter_uses_only_its_own_files(tmp_path: Path) -> None:
+    interpreter.copy_to(tmp_path / "built")
+    copy = (tmp_path / "built").rename(tmp_path / "moved")
+    variables = {} if interpreter.finds_its_libraries(copy) else {"LD_LIBRARY_PATH": str(copy / "lib")}
+    code = "import ctypes, decimal, lzma, sqlite3, ssl, uuid; print(ssl.__file__, open('/proc/self/maps').read())"
+    command = [copy / "bin" / interpreter.NAME, "-I", "-c", code]
+    loaded = {Path(word) for word in subprocess.check_output(command, env=variables, text=True).split() if "/" in word}
+
+    foreign = {file.name.partition(".")[0] for file in loaded if ".so" in file.name and copy not in file.parents}
+    assert {name for name in foreign if not name.startswith("ld-")} <= {
+        *("libc", "libm", "libdl", "librt", "libutil", "libpthread", "libgcc_s", "libstdc++")
+    }
+    assert copy / sys.platlibdir / interpreter.NAME / "ssl.py" in loaded
+    assert (2, 5) < interpreter.oldest_glibc(copy) <= tuple(map(int, platform.libc_ver()[1].split(".")))
 
 
 @pytest.mark.release

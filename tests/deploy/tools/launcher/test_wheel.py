@@ -162,13 +162,14 @@ def test_a_cluster_in_a_project_with_the_same_package_names(scripts: Path, proje
 @pytest.mark.release
 def test_a_host_package_has_the_locked_versions_and_the_commit(scripts: Path, tmp_path: Path) -> None:
     """Unlike the other tests, this one needs a package index."""
-    run(scripts / "boreal", "fleet", "package", "--with", "boto3", tmp_path, cwd=tmp_path)
+    run(scripts / "boreal", "fleet", "package", tmp_path, cwd=tmp_path)
     (archive,) = tmp_path.glob("*.tar.gz")
     with tarfile.open(archive) as tar:
         tar.extractall(tmp_path / "unpacked", (each for each in tar if each.isfile()))
     (libraries,) = tmp_path.glob("unpacked/*/lib/*/site-packages")
     versions = {canonicalize_name(each.name): each.version for each in distributions(path=[str(libraries)])}
-    assert {"duckdb", "obstore", "pyrage", "boto3", "botocore", "psycopg-binary"} <= versions.keys()
+    assert {"duckdb", "obstore", "pyrage", "boto3", "hvac", "faiss-cpu", "psycopg-binary"} <= versions.keys()
+    assert f"-{commit()}-" in archive.name
     assert not {"locust", "gevent", "flask", "pgcli", "prompt-toolkit", "pg8000"} & versions.keys()
     locked = set((ROOT / package.LOCK).read_text().split())
     assert {f"{name}=={version}" for name, version in versions.items()} <= locked
