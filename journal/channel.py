@@ -63,15 +63,20 @@ class Kind[Body, Result]:
     def __init__(self, name: str) -> None:
         self.name = name
 
+    @property
+    def types(self) -> tuple[Any, ...]:
+        """Return the types of the body and of the reply."""
+        return get_args(self.__orig_class__)
+
     @cached_property
     def decode_body(self) -> Callable[[msgspec.Raw], Body | None]:
         """Return a function that decodes a body or nil, and raises `msgspec.MsgspecError` for anything else."""
-        return msgspec.msgpack.Decoder(get_args(self.__orig_class__)[0] | None).decode
+        return msgspec.msgpack.Decoder(self.types[0] | None).decode
 
     @cached_property
     def decode_reply(self) -> Callable[[msgspec.Raw | bytearray], Result | None]:
         """Return the same for a reply."""
-        return msgspec.msgpack.Decoder(get_args(self.__orig_class__)[1] | None).decode
+        return msgspec.msgpack.Decoder(self.types[1] | None).decode
 
 
 _REPLY = Kind[object, None]("")

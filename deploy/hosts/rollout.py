@@ -19,6 +19,7 @@ from pathlib import Path
 import msgspec
 
 from deploy.control.fleet.commands import FleetStatus, HostStatus
+from deploy.control.service.client import HostAddress, hosts_variables
 from deploy.control.service.settings import FLEET_KEY_NAME, ServiceSettings
 from deploy.hosts.checks import Facts, Finding, check_host, fetch_facts
 from deploy.hosts.inventory import CONFIGURATION, DIRECTORY, Inventory
@@ -377,6 +378,8 @@ class Rollout(Remotes):
             if variable in ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", *ENDPOINT_VARIABLES, "CLUSTER_ZONE"):
                 variables[variable] = value
         variables["AWS_CA_BUNDLE"] = str(tls.bundle_file)
+        hosts = [HostAddress(it.api_address, it.api_port, it.pg_port) for it in self._settings.values()]
+        variables |= hosts_variables(variables[ENDPOINT_VARIABLES[0]], hosts)
         client_environment.publish(variables, self._kept, shows_secret=False)
         self._say(f"the fleet is ready; to use it, run `. {self._kept / client_environment.FILE_NAME}`")
 

@@ -15,6 +15,7 @@ from frontend.wire.auth.policies import is_allowed
 from journal.durable_files import replace_file
 
 FILE_NAME = "dsql.env"
+_FLEET_PREFIXES = ("AWS_", "CLUSTER_", "DSQL_")
 SECRET_VARIABLE = "AWS_SECRET_ACCESS_KEY"
 ENDPOINT_VARIABLES = [f"AWS_ENDPOINT_URL_{name}" for name in ("DSQL", "BACKUP", "CLOUDFORMATION", "CLOUDTRAIL", "STS")]
 
@@ -41,7 +42,7 @@ def client_variables(
         variables |= {"CLUSTER_ENDPOINT": endpoint, "PGHOST": endpoint}  # CLUSTER_* are read by AWS's samples
     variables |= {
         "CLUSTER_USER": "admin",
-        "PGHOSTADDR": _address_of(host),  # libpq then verifies the endpoint's name without looking it up
+        "PGHOSTADDR": address_of(host),  # libpq then verifies the endpoint's name without looking it up
         "PGPORT": str(port),
         "PGUSER": "admin",
         "PGDATABASE": "postgres",
@@ -72,7 +73,7 @@ def publish(variables: Mapping[str, str], directory: Path, *, shows_secret: bool
     """
     file = directory.absolute() / FILE_NAME
     if "CLUSTER_ZONE" in variables:  # the others would also apply to the clients of other databases
-        variables = {name: value for name, value in variables.items() if name.startswith(("AWS_", "CLUSTER_"))} | {
+        variables = {name: value for name, value in variables.items() if name.startswith(_FLEET_PREFIXES)} | {
             f"DSQL_{name}": variables[name] for name in ("PGHOSTADDR", "PGPORT", "PGSSLROOTCERT")
         }
     replace_file(file, exports(variables).encode(errors="surrogateescape"))
@@ -124,7 +125,7 @@ def name_lookup_variables(inherited: Mapping[str, str]) -> dict[str, str]:
     return {name: separator.join(filter(None, [value, inherited.get(name)])) for name, value, separator in additions}
 
 
-def _address_of(host: str) -> str:
+def address_of(host: str) -> str:
     """Return the numeric address at which a client on this machine reaches a listener on `host`."""
     found = min(socket.getaddrinfo(host or "0.0.0.0", None), key=lambda each: each[0])  # IPv4 first
     address = str(found[4][0])

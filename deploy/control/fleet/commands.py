@@ -1,10 +1,14 @@
-"""The requests of `boreal fleet`. A command reaches its host on the fleet port, with that host's own key."""
+"""The operator's requests. Commands send them with `deploy.tools.cli.fleet_admin`.
+
+To add one, declare its `Kind` here with `reads`, `changes` or `grants`, and register its handler with `Links.serve`.
+The API then has it (`operator_api`). On a host, `ask` reaches the same handler on the fleet port, with the host's key.
+"""
 
 from __future__ import annotations
 
 import asyncio
 from pathlib import Path
-from typing import Literal
+from typing import Any, Literal, NamedTuple
 
 import msgspec
 
@@ -12,9 +16,53 @@ from deploy.control.fleet.host_keys import HostKey
 from deploy.control.fleet.identity import read_host
 from deploy.control.fleet.links import Body, Result, Unavailable, call_on, open_endpoint, peer_at
 from deploy.control.fleet.state import Host, Placement
+from deploy.control.service.model import AccountId
+from deploy.control.service.prices import Prices
 from deploy.control.service.wake_file import ScrubNote
 from deploy.server.data_directory import holder
 from journal.channel import Kind
+
+REFUSED = "FleetRequestRefused"
+"""The API's name for `Unavailable`."""
+
+
+class OperatorRequest(NamedTuple):
+    """A request that the API accepts from an operator's key. The functions of the same names explain the effects."""
+
+    kind: Kind[Any, Any]
+    effect: Literal["reads", "changes", "grants"]
+
+    @property
+    def operation(self) -> str:
+        """Return its name in the audit log, such as `FleetListTokens`."""
+        return "Fleet" + self.kind.name.title().replace(" ", "")
+
+    @property
+    def path(self) -> str:
+        """Return the path of its URL."""
+        return "/fleet/" + self.kind.name.replace(" ", "-")
+
+
+OPERATOR_REQUESTS: dict[str, OperatorRequest] = {}
+"""By the name of the kind. No other request between hosts can be reached through the API."""
+
+
+def reads(kind: Kind[Body, Result]) -> Kind[Body, Result]:
+    """Declare an operator's request that changes nothing, so that a command may repeat it on another host."""
+    OPERATOR_REQUESTS[kind.name] = OperatorRequest(kind, "reads")
+    return kind
+
+
+def changes(kind: Kind[Body, Result]) -> Kind[Body, Result]:
+    """Declare an operator's request that changes something. The audit log omits a field that is named `secret`."""
+    OPERATOR_REQUESTS[kind.name] = OperatorRequest(kind, "changes")
+    return kind
+
+
+def grants(kind: Kind[Body, Result]) -> Kind[Body, Result]:
+    """Declare a change that yields lasting access. A key that ends with the present rotation may not request it."""
+    OPERATOR_REQUESTS[kind.name] = OperatorRequest(kind, "grants")
+    return kind
 
 
 class HostStatus(msgspec.Struct):
@@ -49,21 +97,40 @@ class JoinToken(msgspec.Struct):
     remaining_seconds: int
 
 
-STATUS = Kind[bool, FleetStatus]("status")
-DRAIN = Kind[tuple[str, bool], bool]("drain")
+class Account(msgspec.Struct):
+    """What an account uses, and its quotas, by the fields of `Quotas`."""
+
+    use: dict[str, int]
+    quotas: dict[str, int | None]
+
+
+ClusterAction = Literal["SuspendCluster", "ResumeCluster", "UnlockCluster", "DeleteCluster"]
+
+STATUS = reads(Kind[bool, FleetStatus]("status"))
+DRAIN = changes(Kind[tuple[str, bool], bool]("drain"))
 """Starts or stops moving all nodes off the host with this name or ADDRESS:PORT."""
-TOKEN = Kind[bool, str]("token")
-LIST_TOKENS = Kind[bool, tuple[list[JoinToken], list[str]]]("list tokens")
+TOKEN = grants(Kind[bool, str]("token"))
+LIST_TOKENS = reads(Kind[bool, tuple[list[JoinToken], list[str]]]("list tokens"))
 """Returns the valid tokens of the fleet, and the hosts that have not reported theirs."""
-REVOKE_TOKEN = Kind[str, bool]("revoke token")
-CONFIRM = Kind[list[str], bool]("confirm")
+REVOKE_TOKEN = changes(Kind[str, bool]("revoke token"))
+CONFIRM = grants(Kind[list[str], bool]("confirm"))
 """Declares that the hosts and roles with these names and key IDs are the operator's own (`origins`)."""
-REMOVE = Kind[str, list[str]]("remove")
+REMOVE = changes(Kind[str, list[str]]("remove"))
 """Ends the admission of a host, and returns the hosts that do not know that yet."""
-ROTATE = Kind[bool, bool]("rotate")
+ROTATE = changes(Kind[bool, bool]("rotate"))
 """Starts a rotation of the fleet's key or, with True, ends its overlap."""
-ROTATION_STAGE = Kind[bool, tuple[str, list[str]]]("rotation stage")
+ROTATION_STAGE = reads(Kind[bool, tuple[str, list[str]]]("rotation stage"))
 """Returns `Rotation.stage`, and the hosts that have not reached it."""
+LIST_ACCOUNTS = reads(Kind[bool, dict[str, Account]]("list accounts"))
+SET_QUOTAS = changes(Kind[tuple[AccountId, dict[str, int | None]], bool]("set quotas"))
+"""Changes some fields of an account's `Quotas`."""
+SET_PRICES = changes(Kind[Prices, bool]("set prices"))
+"""Replaces the price list, from the present month on."""
+CHANGE_CLUSTER = changes(Kind[tuple[ClusterAction, str], str]("change cluster"))
+"""Changes any account's cluster with this ID, whatever its policy, and returns the account."""
+
+FORWARD = Kind[tuple[str, str, bytes], bytes]("forward")
+"""Has another host carry out an operator's request: (host, name of the kind, body) gives the result, in MessagePack."""
 PUBLISH = Kind[bool, list[str]]("publish")
 """Commits the changes of the host's access keys, and returns the hosts that do not have them yet."""
 

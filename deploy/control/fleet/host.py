@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from deploy.control import machine
 from deploy.control.fleet import first_host, ranged_clones, restoration
+from deploy.control.fleet.account_requests import AccountRequests
 from deploy.control.fleet.admission import HostAdmission, JoinError
 from deploy.control.fleet.audit_replication import AuditReplicator
 from deploy.control.fleet.clocks import FleetClock
@@ -27,6 +28,7 @@ from deploy.control.fleet.loads import Loads
 from deploy.control.fleet.member_orders import MemberOrders
 from deploy.control.fleet.monitor import FleetMonitor
 from deploy.control.fleet.nodes import LocalNodes, adoption
+from deploy.control.fleet.operator_api import OperatorApi
 from deploy.control.fleet.placement import drain_obstacle
 from deploy.control.fleet.port import FleetPort
 from deploy.control.fleet.proxy import Proxy
@@ -42,7 +44,6 @@ from deploy.control.fleet.takeover import Takeover
 from deploy.control.fleet.tasks import Tasks
 from deploy.control.fleet.trust import JOIN_HINT, REMOVED, Trust
 from deploy.control.fleet.usage_exchange import exchange_usage
-from deploy.control.service.administration import Override
 from deploy.control.service.api import AwsService, Calls
 from deploy.control.service.audit import Replication, record_action
 from deploy.control.service.audit_store import AuditStore
@@ -154,7 +155,8 @@ class FleetHost:
         self.calls: Calls = self._registry
         self.records: Records = self._registry
         self.guard: Callable[[AwsService], AwsService] = self._registry.guard
-        self.override: Override = self._registry.override
+        self.operator = OperatorApi(context, self._registry)
+        AccountRequests(context, self._registry, self.metering)
         self.audit_replication: Replication = AuditReplicator(
             AuditStore(settings.directory, settings.audit_bytes_max), links, tasks
         )

@@ -82,11 +82,12 @@ class JoinTokens:
         advice = "`boreal fleet token --list` shows them, and `--revoke ID` ends one"
         return [f"{len(tokens)} unused token(s) would admit a host; {advice}"] if tokens else []
 
-    async def _issue(self, channel: Channel, _: bool) -> str:
+    async def _issue(self, channel: Channel | None, _: bool) -> str:
         if not self._has_address:
             raise Unavailable("no other host can reach this one: restart it with `boreal serve --fleet-host ADDRESS`")
 
-        secret, requester = machine.secret_hex(16), peer_certificate(channel.writer)
+        secret = machine.secret_hex(16)
+        requester = peer_certificate(channel.writer) if channel else self._trust.certificates[self._links.name]
         grant = Grant(requester, key_id(self._state.fleet_keys.current), machine.monotonic() + TOKEN_SECONDS)
         self._grants[fingerprint(secret.encode())] = grant
         if len(self._grants) > TOKENS_MAX:

@@ -214,13 +214,13 @@ class Links:
 
     def serve[Body, Result](self, kind: Kind[Body, Result], handler: Callable[[Body], Awaitable[Result]]) -> None:
         """Register the handler of a request. The caller gets its expected errors as `Unavailable`."""
-        self._handlers[kind.name] = handler
         self.serve_with_channel(kind, lambda _, body: handler(body))
 
     def serve_with_channel[Body, Result](
-        self, kind: Kind[Body, Result], handler: Callable[[Channel, Body], Awaitable[Result]]
+        self, kind: Kind[Body, Result], handler: Callable[[Channel | None, Body], Awaitable[Result]]
     ) -> None:
-        """Do what `serve` does for a handler that must know who is asking. This host cannot `call` it."""
+        """Do what `serve` does for a handler that must know who is asking. None stands for this host's own `call`."""
+        self._handlers[kind.name] = lambda body: handler(None, body)
 
         async def answer(channel: Channel, body: Body, reply: Reply) -> None:
             try:

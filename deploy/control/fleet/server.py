@@ -1,7 +1,7 @@
 """The composition root of `boreal serve`.
 
     API port ────────▶ API ──▶ control state ──▶ the records of this host's nodes
-    fleet port ──────▶ other hosts, and `boreal fleet` (`host`)
+    fleet port ──────▶ other hosts, and commands with --data (`host`)
     PostgreSQL port ─▶ router ─┬─▶ supervisor ──▶ fork server ──fork──▶ one process for each cluster that is awake
     service.sock ─▶ commands ──┘
 
@@ -28,8 +28,6 @@ import sdnotify
 from deploy.control import machine
 from deploy.control.fleet.first_host import ensure_fleet
 from deploy.control.fleet.host import FleetHost
-from deploy.control.service import administration
-from deploy.control.service.administration import Administration
 from deploy.control.service.api import AwsService, Calls, serve_api
 from deploy.control.service.audit import AuditLog
 from deploy.control.service.backup_api import backup_service
@@ -207,10 +205,12 @@ async def serve_host(
         metrics = ServiceMetrics(
             settings, store, supervisor, fleet.monitor, metering, lambda: router.certificates.expiry_times
         )
-        services = list(map(fleet.guard, _aws_services(stacks, fleet.backup_scope, metering)))
-        tls = router.certificates.local
+        services = list(
+            map(fleet.guard, [*_aws_services(stacks, fleet.backup_scope, metering), fleet.operator.service])
+        )
+        tls, routes = router.certificates.local, [*metrics.routes, *fleet.operator.routes]
         api = await closing.enter_async_context(
-            serve_api(settings, calls, fleet.destinations, sockets.api, tls, metrics.routes, services, audit)
+            serve_api(settings, calls, fleet.destinations, sockets.api, tls, routes, services, audit)
         )
         tasks.append(spawn(_renew(settings, calls, reload, router, supervisor, api)))
         tasks += [spawn(maintenance.run(fleet.backup_scope, metering.backups)), spawn(stacks.run())]
@@ -247,8 +247,7 @@ async def _serve_commands(
     closing: contextlib.AsyncExitStack,
 ) -> None:
     """Listen on the Unix socket for the commands on this host."""
-    operator = Administration(settings, store, fleet.tables, fleet.metering, fleet.override)
-    command = partial(_serve_command, supervisor, operator, partial(serve_restore, settings, store, fleet))
+    command = partial(_serve_command, supervisor, partial(serve_restore, settings, store, fleet))
     path = closing.enter_context(system.short_path(settings.directory / SERVICE_SOCKET_NAME))
     closing.callback((await asyncio.start_unix_server(command, path)).close)
     closing.callback(Path(path).unlink, missing_ok=True)
@@ -324,7 +323,6 @@ async def _renew(
 
 async def _serve_command(
     supervisor: Supervisor,
-    operator: Administration,
     restore: Callable[[bytes, asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]],
     reader: asyncio.StreamReader,
     writer: asyncio.StreamWriter,
@@ -333,8 +331,6 @@ async def _serve_command(
     try:
         if (line := await reader.readline()).startswith(b"{"):
             return await restore(line, reader, writer)
-        if line.startswith(administration.PREFIX):
-            return writer.write(await operator.serve(line))
         async with supervisor.awake(line.decode(errors="replace").strip()):
             writer.write(b"\n")
             await reader.read(1)

@@ -80,6 +80,8 @@ class AwsService(NamedTuple):
         call: Authorizes and carries out a request. It raises ApiError to refuse it.
         protocol: With `rest`, each operation has a route. The others are in `protocols.py`.
         unsigned: For each operation that needs no signature, the function that authenticates its request.
+        read_only: The operations that change nothing, besides those with the method GET.
+        audits_responses: Whether the audit entry of a change contains its response.
     """
 
     name: str
@@ -87,6 +89,8 @@ class AwsService(NamedTuple):
     call: Callable[[Any, Caller], Awaitable[Response]]
     protocol: Literal["rest", "query", "json"] = "rest"
     unsigned: Mapping[str, Callable[[Any], Awaitable[AccessKey]]] = {}
+    read_only: Collection[str] = ()
+    audits_responses: bool = True
 
 
 @asynccontextmanager
@@ -176,7 +180,8 @@ class _Handler:
         with ExitStack() as slot:
             try:
                 response = await self._call(service, name, request, entry, owners, slot)
-                entry.response_elements = None if entry.read_only else without_secrets(response)
+                if service.audits_responses and not entry.read_only:
+                    entry.response_elements = without_secrets(response)
             except Exception as caught:
                 error = _as_api_error(caught, entry)
                 code = query_error_code(error) if service.protocol == "query" else error.name
@@ -216,7 +221,8 @@ class _Handler:
         # The audit log names the operation that a refused request claims, too.
         claimed = _operation_name(service, name, request.headers, body)
         if claimed in service.operations:
-            entry.event_name, entry.read_only = claimed, service.operations[claimed].method == "GET"
+            entry.event_name = claimed
+            entry.read_only = service.operations[claimed].method == "GET" or claimed in service.read_only
 
         signed: SignedRequest | None = None
         if claimed not in service.unsigned:

@@ -32,7 +32,7 @@ FILE_NAME = "audit.log"
 LOGINS_FILE_NAME = "audit-logins.log"
 UNAUTHENTICATED_PER_MINUTE_MAX = 100
 _OWN_SOURCE = "boreal"
-_SECRET_MEMBERS = ("ParameterValue", "SecretAccessKey", "SessionToken", "TemplateBody", "WebIdentityToken")
+_SECRET_MEMBERS = ("ParameterValue", "SecretAccessKey", "SessionToken", "TemplateBody", "WebIdentityToken", "secret")
 
 
 class Identity(msgspec.Struct, rename="camel", omit_defaults=True):

@@ -1,4 +1,8 @@
-"""A client of the service's API, for the command line. It signs requests as AWS's SDKs do."""
+"""A client of the service's API, for the command line. It signs requests as AWS's SDKs do.
+
+A `dsql.env` may list several hosts. The client then uses the first that answers and has a quorum, or else the first
+that answers. It repeats a read on another host, but never a change that a host may have received.
+"""
 
 from __future__ import annotations
 
@@ -6,11 +10,13 @@ import http.client
 import os
 import re
 import shlex
+import socket
 import ssl
-from contextlib import closing
+from collections.abc import Collection, Iterable
+from contextlib import closing, suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 from urllib.parse import quote, urlencode, urlsplit
 
 import msgspec
@@ -28,6 +34,13 @@ from frontend.wire.auth.sigv4 import create_token, sign_request
 from journal.errors import BorealError
 
 SECONDS_MAX = 60.0
+PROBE_SECONDS = (2.0, 10.0)
+"""How long each of several hosts may take to answer `READY_PATH`, at first and when none has been that fast."""
+READY_PATH = "/ready/fleet"
+HOSTS_VARIABLE = "DSQL_HOSTS"
+"""The `HostAddress` of each host, separated by spaces."""
+_DOWN_HINT = "Check the network and the hosts. If their addresses have changed, `boreal fleet deploy` renews dsql.env."
+_UNKNOWN_OUTCOME_HINT = "The change may have been made. Check that before you repeat the command."
 _START_HINT = (
     "Start the service with `boreal serve`. If it is running, name its directory with --data DIR, or export the "
     "variables that it printed."
@@ -45,6 +58,9 @@ _HINTS_BY_PHRASE = {
     "choose from": "Repeat the command with one of these regions.",
     "already exists": "Choose another name, or print its URL with `boreal cluster url NAME`.",
     "cannot be shown": "It is still valid. `boreal cluster url NAME --new-password` replaces it.",
+    "is not an operator": "Source the dsql.env of `boreal fleet deploy`, or run the command on a host with --data DIR.",
+    "ends with the rotation": "Source dsql.env again. If the rotation was started elsewhere, get a new key from there.",
+    "POST /fleet/": "The host runs an earlier release. Run `boreal fleet upgrade`, or use --data DIR on a host.",
     "is not authorized": "`boreal auth access-key list` shows the key's actions. If the cluster's policy denies the "
     "call, the operator can remove that with `boreal fleet unlock`.",
     "has no stream": "`boreal service list-streams` shows the streams of a cluster.",
@@ -70,6 +86,24 @@ class ServiceError(BorealError):
         self.code = code
 
 
+class HostAddress(NamedTuple):
+    """Where clients reach one host of a fleet. Its text is ADDRESS:API_PORT:PG_PORT."""
+
+    address: str
+    api_port: int
+    pg_port: int
+
+    def __str__(self) -> str:
+        return f"{self.address}:{self.api_port}:{self.pg_port}"
+
+    @classmethod
+    def parse(cls, text: str) -> HostAddress:
+        """Parse the text. Raise ServiceError if it is invalid."""
+        if not (found := re.fullmatch(r"([\w.:-]+):([0-9]{1,5}):([0-9]{1,5})", text, re.ASCII)):
+            raise ServiceError(f"{HOSTS_VARIABLE} has the invalid entry {text}", "Write ADDRESS:API_PORT:PG_PORT.")
+        return cls(found[1], int(found[2]), int(found[3]))
+
+
 @dataclass(frozen=True)
 class ServiceClient:
     """The addresses of a service, and the access key to call it with.
@@ -78,6 +112,8 @@ class ServiceClient:
         api_ca_file: PEM file with the CAs for the API, if they differ from those for the clusters.
         other_pg_ports: The PostgreSQL ports of the other running hosts of a local fleet.
         is_on_host: The service was found through its directory.
+        hosts: Those that take the place of the address and the ports in `addresses`, in the order of preference.
+        chosen: The host in use, once there is one. The clients for all regions share this list.
     """
 
     addresses: Addresses
@@ -86,6 +122,8 @@ class ServiceClient:
     api_ca_file: str = ""
     other_pg_ports: tuple[int, ...] = ()
     is_on_host: bool = False
+    hosts: tuple[HostAddress, ...] = ()
+    chosen: list[HostAddress] = field(default_factory=list, compare=False)
 
     @classmethod
     def find(cls, directory: Path | None) -> ServiceClient:
@@ -114,6 +152,11 @@ class ServiceClient:
             zone=_variable("CLUSTER_ZONE"),
         )
         client = cls(addresses, key_id, secret, _variable("AWS_CA_BUNDLE", "SSL_CERT_FILE"))
+
+        # The list may be left over from another fleet's dsql.env, which has another URL.
+        hosts = tuple(map(HostAddress.parse, _variable(HOSTS_VARIABLE).split()))
+        if hosts and _variable(f"{HOSTS_VARIABLE}_OF") == url:
+            return replace(client, hosts=hosts)
         home = Path(ca_file).parent.parent  # a dsql.env names DIRECTORY/tls/ca.pem
         is_local = os.path.isdir(home / "hosts") and os.access(home / ADDRESSES_NAME, os.R_OK)
         return client._through(serving_hosts(home)) if is_local and _addresses(home).api_url == url else client
@@ -145,6 +188,25 @@ class ServiceClient:
         zone = self.addresses.zone.replace(f"dsql.{self.addresses.region}.", f"dsql.{region}.", 1)
         return replace(self, addresses=msgspec.structs.replace(self.addresses, region=region, zone=zone))
 
+    def each_host(self) -> list[ServiceClient]:
+        """Return a client for each single host."""
+        return [replace(self, hosts=(each,), chosen=[]) for each in self.hosts] or [self]
+
+    def pg_addresses(self) -> list[tuple[str, int]]:
+        """Return (IP address or "", PostgreSQL port) for each known host, starting with one that has just answered.
+
+        Raises:
+            ServiceError: None of several hosts answers.
+        """
+        if (first := self._host()) is None:
+            return [(self.addresses.pg_address, port) for port in (self.addresses.pg_port, *self.other_pg_ports)]
+
+        found = []
+        for host in dict.fromkeys([first, *self.hosts]):
+            with suppress(socket.gaierror):  # The name of a retired host may be gone.
+                found.append((client_environment.address_of(host.address), host.pg_port))
+        return found or [(first.address, first.pg_port)]
+
     def call(self, name: str, /, **members: object) -> dict[str, Any]:
         """Call an operation with the members that are not None, and return the response. Raise ServiceError."""
         method, template, _ = (ALL_OPERATIONS | BILL_OPERATIONS)[name]
@@ -163,26 +225,87 @@ class ServiceClient:
             }
             path += "?" + urlencode(query, doseq=True, quote_via=quote)
 
-        url = self.addresses.api_url.rstrip("/")
-        try:
-            headers = sign_request(self.key_id, self.secret, self.addresses.region, method, url + path, body)
-            with closing(self._connect()) as connection:
-                connection.request(method, urlsplit(url).path + path, body, headers)
-                response = connection.getresponse()
-                content = msgspec.json.decode(response.read(), type=dict[str, Any])
-        except (OSError, ValueError, http.client.HTTPException) as error:
-            hint = _CA_HINT if isinstance(error, ssl.SSLCertVerificationError) else _START_HINT
-            raise ServiceError(f"no valid response from the API at {url}: {error}", hint) from error
+        # Errors of AWS's own operations show their code, as in its clients.
+        content = self.send(method, path, body, is_repeatable=method == "GET", shows_code=name in OPERATIONS)
+        return self._decode(content)
 
-        # A known phrase in the message gives a more specific hint than the status. Errors of AWS's own operations show
-        # their code, as in its clients.
-        if response.status != 200:
-            code = response.getheader("x-amzn-ErrorType", "")
-            hint = _HINTS.get(response.status, "docs/reference/api.md describes each operation and its limits.")
-            message = f"{code}: {content.get('message')}" if name in OPERATIONS else str(content.get("message"))
-            hint = next((text for phrase, text in _HINTS_BY_PHRASE.items() if phrase in message), hint)
-            raise ServiceError(message, hint, code)
-        return content
+    def send(self, method: str, path: str, body: bytes, *, is_repeatable: bool, shows_code: bool = False) -> bytes:
+        """Sign and send a request, and return the body of its successful response. Raise ServiceError.
+
+        Args:
+            is_repeatable: The request may go to another host even if one has received it.
+            shows_code: The message of a refusal starts with the API's name for it.
+        """
+        url, failed = self.addresses.api_url.rstrip("/"), set[HostAddress | None]()
+        while True:
+            host, may_have_acted = self._host(failed), False
+            try:
+                headers = sign_request(self.key_id, self.secret, self.addresses.region, method, url + path, body)
+                with closing(self._connect(host, PROBE_SECONDS[-1] if host else SECONDS_MAX)) as connection:
+                    connection.sock.settimeout(SECONDS_MAX)
+                    may_have_acted = not is_repeatable
+                    connection.request(method, urlsplit(url).path + path, body, headers)
+                    response = connection.getresponse()
+                    content = response.read()
+                break
+            except (OSError, ValueError, http.client.HTTPException) as error:
+                failed.add(host)
+                self.chosen.clear()
+                if may_have_acted or failed.issuperset(self.hosts):
+                    hint = _UNKNOWN_OUTCOME_HINT if host and may_have_acted else self._hint_for(error)
+                    place = host.address if host else url
+                    raise ServiceError(f"no valid response from the API at {place}: {error}", hint) from error
+        if response.status == 200:
+            return content
+
+        # A known phrase in the message gives a more specific hint than the status.
+        code, members = response.getheader("x-amzn-ErrorType", ""), self._decode(content)
+        hint = _HINTS.get(response.status, "docs/reference/api.md describes each operation and its limits.")
+        message = f"{code}: " * shows_code + str(members.get("detail") or members.get("message"))
+        hint = next((text for phrase, text in _HINTS_BY_PHRASE.items() if phrase in message), hint)
+        raise ServiceError(message, hint, code)
+
+    def _decode(self, content: bytes) -> dict[str, Any]:
+        try:
+            return msgspec.json.decode(content, type=dict[str, Any])
+        except ValueError as error:
+            message = f"no valid response from the API at {self.addresses.api_url}: {error}"
+            raise ServiceError(message, _START_HINT) from error
+
+    def _hint_for(self, error: Exception) -> str:
+        if isinstance(error, ssl.SSLCertVerificationError):
+            return _CA_HINT
+        return _DOWN_HINT if self.hosts else _START_HINT
+
+    def _host(self, failed: Collection[HostAddress | None] = ()) -> HostAddress | None:
+        """Return the host to use, or None without a list of hosts. Raise ServiceError if none of several answers."""
+        if len(self.hosts) < 2:
+            return next(iter(self.hosts), None)
+        if not self.chosen:
+            self.chosen.append(self._choose([each for each in self.hosts if each not in failed]))
+        return self.chosen[0]
+
+    def _choose(self, hosts: list[HostAddress]) -> HostAddress:
+        errors: dict[HostAddress, Exception] = {}
+        for seconds_max in PROBE_SECONDS:
+            statuses: dict[HostAddress, int] = {}
+            for host in [each for each in hosts if isinstance(errors.get(each, TimeoutError()), TimeoutError)]:
+                try:
+                    with closing(self._connect(host, seconds_max)) as connection:
+                        connection.request("GET", READY_PATH)
+                        statuses[host] = connection.getresponse().status
+                except (OSError, ValueError, http.client.HTTPException) as error:
+                    errors[host] = error
+                if statuses.get(host) == 200:
+                    return host
+
+            # Release 0.2.0 refuses the path with 403, and may have a quorum. A host that answers 503 has none.
+            if statuses:
+                return min(statuses, key=statuses.__getitem__)
+
+        reasons = "; ".join(f"{host.address}:{host.api_port}: {error}" for host, error in errors.items())
+        gravest = max(errors.values(), key=lambda each: isinstance(each, ssl.SSLCertVerificationError))
+        raise ServiceError(f"no host of the fleet answers ({reasons})", self._hint_for(gravest))
 
     def clusters(self, operation: str = "ListNamedClusters") -> list[dict[str, Any]]:
         """Return the clusters on all pages of a listing. Raise ServiceError."""
@@ -216,11 +339,9 @@ class ServiceClient:
         found = self.addresses
         if not (found.pg_address and Path(found.ca_file).name == LocalTls.of(Path()).ca_file.name):
             raise ServiceError("the service's address or CA is not known", "Load its dsql.env, or add --data DIR.")
-        tls = LocalTls.of(Path(found.ca_file).parent)
+        tls, (address, port) = LocalTls.of(Path(found.ca_file).parent), self.pg_addresses()[0]
         return {
-            **client_environment.client_variables(
-                key=None, region=found.region, host=found.pg_address, port=found.pg_port, tls=tls
-            ),
+            **client_environment.client_variables(key=None, region=found.region, host=address, port=port, tls=tls),
             **client_environment.name_lookup_variables(os.environ),
             **({"AWS_CA_BUNDLE": str(tls.bundle_file)} if found.api_url.startswith("https") else {}),
             "AWS_ACCESS_KEY_ID": self.key_id,
@@ -243,21 +364,31 @@ class ServiceClient:
         """Create the password for a role of the cluster at `endpoint`."""
         return create_token(self.key_id, self.secret, self.addresses.region, endpoint, action_for(role), seconds)
 
-    def _connect(self) -> http.client.HTTPConnection:
+    def _connect(self, host: HostAddress | None, seconds_max: float) -> http.client.HTTPConnection:
+        """Open a connection to a host, or to the API's URL. Raise OSError or ValueError."""
         parts = urlsplit(self.addresses.api_url)
-        if parts.scheme == "http":
-            return http.client.HTTPConnection(parts.netloc, timeout=SECONDS_MAX)
-        if parts.scheme != "https":
+        if parts.scheme not in ("http", "https"):
             raise ValueError("the URL must start with http:// or https://")
+        connection = http.client.HTTPConnection(parts.netloc)
+        address, port = connection.host, parts.port or (443 if parts.scheme == "https" else 80)
+        if host is not None:
+            address, port = host.address, host.api_port
+        elif address.startswith("api.dsql.") and self.addresses.pg_address:  # it may have no DNS entry
+            address = self.addresses.pg_address
+        if parts.scheme == "http":
+            connection.sock = machine.connect(address, port, seconds_max)
+            return connection
+
+        # On a host, any other name may get the operator's certificate, whose CA is not known there.
         context = ssl.create_default_context(cafile=self.api_ca_file or self.addresses.ca_file or None)
-        connection = http.client.HTTPSConnection(parts.netloc, timeout=SECONDS_MAX, context=context)
-        if self.is_on_host:  # any other name may get the operator's certificate, whose CA is not known here
-            plain = machine.connect(connection.host, connection.port, SECONDS_MAX)
-            connection.sock = context.wrap_socket(plain, server_hostname="localhost")
-        elif connection.host.startswith("api.dsql.") and self.addresses.pg_address:  # it may have no DNS entry
-            plain = machine.connect(self.addresses.pg_address, connection.port, SECONDS_MAX)
-            connection.sock = context.wrap_socket(plain, server_hostname=connection.host)
+        name = "localhost" if self.is_on_host else connection.host
+        connection.sock = context.wrap_socket(machine.connect(address, port, seconds_max), server_hostname=name)
         return connection
+
+
+def hosts_variables(api_url: str, hosts: Iterable[HostAddress]) -> dict[str, str]:
+    """Return the variables with which commands reach the API at `api_url` on any of these hosts."""
+    return {HOSTS_VARIABLE: " ".join(map(str, hosts)), f"{HOSTS_VARIABLE}_OF": api_url}
 
 
 def cluster_id(name: str) -> str:

@@ -275,6 +275,11 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
         return f"api.{self.zone}" if is_unnamed else self.api_host
 
     @property
+    def api_address(self) -> str:
+        """Return the name or address at which other machines reach the API of this very host."""
+        return self.fleet_address if self.api_host in ("", "0.0.0.0", "::") else self.api_host
+
+    @property
     def api_url(self) -> str:
         """Return the URL of the API and the console."""
         scheme = "https" if self.api_uses_tls else "http"

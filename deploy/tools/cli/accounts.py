@@ -5,34 +5,28 @@ from __future__ import annotations
 import json
 import re
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 import click
+import msgspec
 
-from deploy.tools.cli.discovery import fleet_client, fleet_directory
+from deploy.tools.cli.discovery import fleet_client
 from deploy.tools.cli.errors import errors_as_json
-from deploy.tools.cli.options import directory_option, json_option
+from deploy.tools.cli.fleet_admin import data_option, fleet_admin
+from deploy.tools.cli.options import json_option
 from deploy.tools.cli.usage import print_table, read_prices
 
 if TYPE_CHECKING:
-    from deploy.control.service.administration import Action, Request
+    from deploy.control.fleet.commands import ClusterAction
 
 _UNITS = {None: 1, "kB": 1 << 10, "MB": 1 << 20, "GB": 1 << 30, "TB": 1 << 40}
-_data = directory_option("--data", help="Directory of any running host [default: as for `boreal status`].")
 _cluster = click.argument("cluster")
-
-
-def _ask(data: Path | None, request: Request) -> dict[str, Any]:
-    from deploy.control.service.administration import administer
-    from deploy.control.service.local_hosts import surviving_host
-
-    return administer(surviving_host(fleet_directory(data)), request)
 
 
 @click.command()
 @click.argument("account", required=False)
 @click.argument("limits", nargs=-1, metavar="[NAME=VALUE]...")
-@_data
+@data_option
 @json_option
 def quota(account: str | None, limits: tuple[str, ...], data: Path | None, as_json: bool) -> None:
     """Show what the accounts use, or set the quotas of ACCOUNT.
@@ -42,8 +36,8 @@ def quota(account: str | None, limits: tuple[str, ...], data: Path | None, as_js
 
     The names are bytes, backup_bytes, clusters, awake_clusters, connections, calls_per_second and share_percent.
     """
+    from deploy.control.fleet.commands import LIST_ACCOUNTS, SET_QUOTAS
     from deploy.control.service.accounts import Quotas
-    from deploy.control.service.administration import SetQuotas, ShowAccounts
 
     names, changes = Quotas.__struct_fields__, {}
     example = "as in `boreal fleet quota 222222222222 bytes=10GB clusters=default`"
@@ -54,9 +48,10 @@ def quota(account: str | None, limits: tuple[str, ...], data: Path | None, as_js
             raise click.UsageError(f"{limit} must give a whole number to one of {', '.join(names)}, {example}")
         changes[found[1]] = int(found[2]) * _UNITS[found[3]] if found[2] else None
     with errors_as_json(as_json, {}):
+        admin = fleet_admin(data)
         if account and changes:
-            _ask(data, SetQuotas(account, changes))
-        shown = {name: each for name, each in _ask(data, ShowAccounts()).items() if account in (None, name)}
+            admin.ask(SET_QUOTAS, (account, changes))
+        shown = {name: each for name, each in admin.ask(LIST_ACCOUNTS, True).items() if account in (None, name)}
     if not shown:
         raise click.UsageError(f"account {account} has no key, cluster or quota; `boreal fleet quota` lists them")
 
@@ -64,35 +59,37 @@ def quota(account: str | None, limits: tuple[str, ...], data: Path | None, as_js
         return " of ".join(f"{each:,}" for each in numbers if each is not None) or "default"
 
     rows = [
-        {"account": key} | {name: cell(each["use"].get(name), each["quotas"][name]) for name in names}
+        {"account": key} | {name: cell(each.use.get(name), each.quotas[name]) for name in names}
         for key, each in shown.items()
     ]
-    click.echo(json.dumps(shown)) if as_json else print_table(rows)
+    click.echo(json.dumps(msgspec.to_builtins(shown))) if as_json else print_table(rows)
 
 
 @click.command()
 @click.argument("file", type=click.Path(path_type=Path))
-@_data
+@data_option
 def prices(file: Path, data: Path | None) -> None:
     """Set the price list of all accounts from a TOML file. It applies from the start of this month."""
-    from deploy.control.service.administration import SetPrices
+    from deploy.control.fleet.commands import SET_PRICES
 
-    _ask(data, SetPrices(read_prices(file)))
+    price_list = read_prices(file)
+    fleet_admin(data).ask(SET_PRICES, price_list)
     click.echo("set the prices; `boreal service bill` shows the result")
 
 
-def _change(action: Action, done: str, cluster: str, data: Path | None) -> None:
-    from deploy.control.service.administration import ChangeCluster
+def _change(action: ClusterAction, done: str, cluster: str, data: Path | None) -> None:
+    from deploy.control.fleet.commands import CHANGE_CLUSTER
     from deploy.control.service.client import cluster_id
 
     is_name = not re.search("[a-z0-9]{26}", cluster)
     identifier = fleet_client(data).locate(cluster)[1] if is_name else cluster_id(cluster)
-    click.echo(f"{done} cluster {identifier} of account {_ask(data, ChangeCluster(action, identifier))['account']}")
+    account = fleet_admin(data).ask(CHANGE_CLUSTER, (action, identifier))
+    click.echo(f"{done} cluster {identifier} of account {account}")
 
 
 @click.command()
 @_cluster
-@_data
+@data_option
 def suspend(cluster: str, data: Path | None) -> None:
     """End the sessions of any account's CLUSTER in all its regions, and refuse new ones."""
     _change("SuspendCluster", "suspended", cluster, data)
@@ -100,7 +97,7 @@ def suspend(cluster: str, data: Path | None) -> None:
 
 @click.command()
 @_cluster
-@_data
+@data_option
 def resume(cluster: str, data: Path | None) -> None:
     """Let a suspended CLUSTER take clients again."""
     _change("ResumeCluster", "resumed", cluster, data)
@@ -108,7 +105,7 @@ def resume(cluster: str, data: Path | None) -> None:
 
 @click.command()
 @_cluster
-@_data
+@data_option
 def unlock(cluster: str, data: Path | None) -> None:
     """Remove the policy of any account's CLUSTER, such as one that denies everything. Each peer has its own."""
     _change("UnlockCluster", "removed the policy of", cluster, data)
@@ -116,7 +113,7 @@ def unlock(cluster: str, data: Path | None) -> None:
 
 @click.command("delete-cluster")
 @_cluster
-@_data
+@data_option
 @click.confirmation_option(prompt="This deletes the cluster's data in all regions. Continue?")
 def delete_cluster(cluster: str, data: Path | None) -> None:
     """Delete any account's CLUSTER, whatever its policy and its deletion protection."""

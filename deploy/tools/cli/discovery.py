@@ -162,11 +162,15 @@ def in_fleet(cluster: str, data: Path | None, user: str | None = None) -> Target
     user = user or ADMIN_ROLE
     if has_token := user == ADMIN_ROLE or found["profile"] != "postgres":
         password = client.in_region(peer["region"]).token(host, user)
-    return Target(
-        host, addresses.pg_port, user, "postgres", password, "verify-full", addresses.ca_file, addresses.pg_address,
-        others=tuple((host, addresses.pg_address, port) for port in client.other_pg_ports),
-        find_places=partial(_regions, client, found["regions"], has_token),
-    )  # fmt: skip
+    target = through_hosts(client, host, user, "postgres", password)
+    return replace(target, find_places=partial(_regions, client, found["regions"], has_token))
+
+
+def through_hosts(client: ServiceClient, endpoint: str, user: str, database: str, password: str) -> Target:
+    """Return the login to an endpoint that tries each known host of a fleet in turn. Raise ServiceError."""
+    (address, port), *others = client.pg_addresses()
+    target = Target(endpoint, port, user, database, password, "verify-full", client.addresses.ca_file, address)
+    return replace(target, others=tuple((endpoint, *each) for each in others))
 
 
 def _regions(client: ServiceClient, peers: list[dict[str, Any]], has_token: bool, target: Target) -> dict[str, Target]:

@@ -19,14 +19,15 @@ from deploy.server.data.scrub import PLACES, Place
 from deploy.server.data_directory import lock
 from deploy.tools.cli.discovery import fleet_client, fleet_directory
 from deploy.tools.cli.errors import CommandError, errors_as_json
-from deploy.tools.cli.options import directory_option, file_option, json_option
+from deploy.tools.cli.fleet_admin import data_option, fleet_admin
+from deploy.tools.cli.options import file_option, json_option
 
 if TYPE_CHECKING:
     from deploy.control.fleet.commands import FleetStatus
     from deploy.control.service.settings import ServiceSettings
 
 ROTATION_SECONDS_MAX = 600.0
-_data = directory_option("--data", help="Directory of any running host [default: as for `boreal status`].")
+_data = data_option
 _config = file_option("--config", "config_file", help="TOML configuration file of `boreal serve` on this host.")
 
 
@@ -73,20 +74,20 @@ def token(data: Path | None, lists: bool, revoke: str | None) -> None:
 
     It lasts for an hour, or until this host restarts or is removed, or a rotation starts.
     """
-    from deploy.control.fleet.commands import LIST_TOKENS, REVOKE_TOKEN, TOKEN, ask
+    from deploy.control.fleet.commands import LIST_TOKENS, REVOKE_TOKEN, TOKEN
     from deploy.control.fleet.join_tokens import token_id
     from deploy.server.text_tables import show, table
 
     if lists and revoke is not None:
         raise click.UsageError("--list and --revoke cannot be combined")
-    host = _running_host(data)
+    admin = fleet_admin(data)
     if revoke is not None:
         _, slash, secret = revoke.strip().rpartition("/")
         wanted = token_id(secret.encode()) if slash else revoke
-        ask(host, REVOKE_TOKEN, wanted)
+        admin.ask(REVOKE_TOKEN, wanted)
         click.echo(f"revoked token {wanted}")
     elif lists:
-        tokens, silent = ask(host, LIST_TOKENS, True)
+        tokens, silent = admin.ask(LIST_TOKENS, True)
         listing = table("ID", "issued by", "requested by", "expires in")
         for each in tokens:
             listing.add_row(each.id, each.issuer, each.requester, f"{each.remaining_seconds // 60} min")
@@ -94,7 +95,7 @@ def token(data: Path | None, lists: bool, revoke: str | None) -> None:
         if silent:
             click.echo(f"warning: these hosts have not reported their tokens: {', '.join(silent)}", err=True)
     else:
-        click.echo(ask(host, TOKEN, True))
+        click.echo(admin.ask(TOKEN, True))
 
 
 @fleet.command()
@@ -130,9 +131,9 @@ def join(text: str, config_file: Path | None, **flags: str | None) -> None:
 @_data
 def remove(host: str, data: Path | None) -> None:
     """Refuse HOST and its nodes from now on, and rebuild them elsewhere. It must be stopped or cut off."""
-    from deploy.control.fleet.commands import REMOVE, ask
+    from deploy.control.fleet.commands import REMOVE
 
-    _warn_of(ask(_running_host(data), REMOVE, host))
+    _warn_of(fleet_admin(data).ask(REMOVE, host))
     click.echo(f"removed {host}; unless its disk has been erased, run `boreal fleet rotate`")
 
 
@@ -144,9 +145,9 @@ def confirm(names: tuple[str, ...], data: Path | None) -> None:
 
     An intruder on that host could have added them, so no rotation starts until each is confirmed or removed.
     """
-    from deploy.control.fleet.commands import CONFIRM, ask
+    from deploy.control.fleet.commands import CONFIRM
 
-    ask(_running_host(data), CONFIRM, list(names))
+    fleet_admin(data).ask(CONFIRM, list(names))
     click.echo(f"confirmed {', '.join(names)}")
 
 
@@ -209,25 +210,25 @@ def recover(config_file: Path | None) -> None:
 def status(cluster: str | None, data: Path | None, as_json: bool) -> None:
     """Show the status of the fleet. `boreal fleet upgrade`, also that of release 0.2.0, runs this on the hosts."""
     with errors_as_json(as_json, {}):
-        show_fleet(fleet_directory(data), cluster, as_json)
+        show_fleet(data, cluster, as_json)
 
 
-def show_fleet(directory: Path, cluster: str | None, as_json: bool) -> NoReturn:
+def show_fleet(data: Path | None, cluster: str | None, as_json: bool) -> NoReturn:
     """Print the hosts, the problems, and the nodes of a cluster if one is named, and exit. This wakes no cluster."""
-    from deploy.control.fleet.commands import STATUS, ask
-    from deploy.control.service.local_hosts import surviving_host
+    from deploy.control.fleet.commands import STATUS
     from deploy.control.service.settings import ADDRESSES_NAME, Addresses
 
-    found = ask(host := surviving_host(directory), STATUS, True)
+    admin = fleet_admin(data)
+    found, host = admin.ask(STATUS, True), admin.route
     if cluster is not None:
         placed = {slot.cluster: each for each in found.placements for slot in each.slots}
         key = cluster  # an ID may be of any account
         if key not in placed:
-            key = fleet_client(directory).call("GetNamedCluster", name=cluster)["identifier"]
+            key = fleet_client(data).call("GetNamedCluster", name=cluster)["identifier"]
         if key not in placed:
             raise CommandError(f"cluster {cluster} has no nodes", "Name an ACTIVE cluster, or `system`.")
         found.placements = [placed[key]]
-    if host != directory and not as_json:
+    if isinstance(host, Path) and host != fleet_directory(data) and not as_json:
         console = msgspec.json.decode((host / ADDRESSES_NAME).read_bytes(), type=Addresses).api_url
         click.echo(f"Until `boreal sandbox revive` or `boreal sandbox heal`, use the console at {console}.\n")
     exit_with_status(found, cluster, as_json)
@@ -291,9 +292,9 @@ def exit_with_status(found: FleetStatus, cluster: str | None, as_json: bool) -> 
 @click.option("--cancel", is_flag=True, help="Let the host take nodes again.")
 def drain(host: str, data: Path | None, cancel: bool) -> None:
     """Move all nodes off HOST, which is a name or ADDRESS:PORT. The fleet removes it once it is empty and stopped."""
-    from deploy.control.fleet.commands import DRAIN, ask
+    from deploy.control.fleet.commands import DRAIN
 
-    ask(_running_host(data), DRAIN, (host, not cancel))
+    fleet_admin(data).ask(DRAIN, (host, not cancel))
     click.echo(f"{host} takes nodes again" if cancel else f"draining {host}; `boreal status` shows the progress")
 
 

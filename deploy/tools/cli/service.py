@@ -16,11 +16,10 @@ from typing import TYPE_CHECKING, Any, TextIO
 import click
 
 from deploy.tools.cli.backup import key_option, open_backup, progress_bars, restore_point_option
-from deploy.tools.cli.discovery import fleet_client
+from deploy.tools.cli.discovery import fleet_client, through_hosts
 from deploy.tools.cli.errors import CommandError, errors_as_json
 from deploy.tools.cli.options import directory_option, json_option, option
 from deploy.tools.cli.sql import run_statements
-from deploy.tools.cli.target import Target
 
 if TYPE_CHECKING:
     from deploy.control.service.client import ServiceClient
@@ -391,10 +390,11 @@ def delete_stream(client: ServiceClient, identifier: str, stream: str) -> Respon
 
 def _variables(client: ServiceClient, identifier: str, user: str, database: str) -> dict[str, str]:
     endpoint, addresses = client.endpoint(identifier), client.addresses
+    address, port = client.pg_addresses()[0]
     return {
         "PGHOST": endpoint,
-        "PGHOSTADDR": addresses.pg_address,
-        "PGPORT": str(addresses.pg_port),
+        "PGHOSTADDR": address,
+        "PGPORT": str(port),
         "PGUSER": user,
         "PGDATABASE": database,
         "PGPASSWORD": client.token(endpoint, user),
@@ -437,12 +437,8 @@ def sql(
 ) -> None:
     """Run SQL on a cluster, as `boreal sql` does on a node."""
     client, identifier = _find_client(data, region, identifier)
-    endpoint, addresses = client.endpoint(identifier), client.addresses
-    token = client.token(endpoint, user)
-    target = Target(
-        endpoint, addresses.pg_port, user, database, token, "verify-full", addresses.ca_file, addresses.pg_address
-    )
-    run_statements(target, commands, plain)
+    endpoint = client.endpoint(identifier)
+    run_statements(through_hosts(client, endpoint, user, database, client.token(endpoint, user)), commands, plain)
 
 
 @service.command(context_settings={"allow_interspersed_args": False})

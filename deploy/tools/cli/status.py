@@ -23,6 +23,7 @@ from deploy.tools.cli.errors import (
     errors_as_json,
 )
 from deploy.tools.cli.fleet import show_fleet
+from deploy.tools.cli.fleet_admin import is_fleet_elsewhere
 from deploy.tools.cli.hosts import show_status
 from deploy.tools.cli.options import directory_option, file_option, json_option, option, seconds_option
 
@@ -50,9 +51,9 @@ def status(
 ) -> None:
     """Show the status of a node, of a fleet, or of a fleet's CLUSTER.
 
-    Without an option, this and the other commands use BOREAL_DATA_DIRECTORY, or whichever of ./boreal-data and
-    ./boreal-service is running. If neither exists, they use what is installed on this host, or else the node on the
-    default port.
+    Without an option, this and the other commands use the fleet whose dsql.env has been sourced, or else
+    BOREAL_DATA_DIRECTORY, or whichever of ./boreal-data and ./boreal-service is running. If neither exists, they use
+    what is installed on this host, or else the node on the default port.
 
     Exit status: 0 if the node is ready, or if the fleet has no problem, so that any one of several hosts may be
     stopped; 1 otherwise.
@@ -67,6 +68,8 @@ def status(
     if inventory is not None:
         show_status(inventory, as_json)
     with errors_as_json(as_json, {"ready": False}):
+        if url is None and data is None and is_fleet_elsewhere():
+            show_fleet(None, cluster, as_json)
         if url is None:
             data = discovery.fleet_directory(data) if cluster else data or discovery.running_directory()
             data = data or discovery.directory_here()  # it is stopped, and the error says so

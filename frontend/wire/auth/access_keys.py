@@ -31,6 +31,7 @@ from journal.process_time import expiry_time, trusted_time
 FILE_NAME = "access-keys.json"
 DEFAULT_ACCOUNT = "000000000000"
 KEYS_MAX = 1000
+OPERATOR_ACTION = "dsql:AdministerFleet"
 
 ACTION_PATTERN = r"\*|(?i:dsql):[A-Za-z*?]{1,64}"
 ACTIONS = tuple(f"dsql:{name}" for name in (
@@ -39,6 +40,7 @@ ACTIONS = tuple(f"dsql:{name}" for name in (
     "DeleteClusterPolicy", "TagResource", "UntagResource", "ListTagsForResource", "GetVpcEndpointServiceName",
     "GetBill",
     "GetFleet",  # shows the hosts in the console, but only to a key of DEFAULT_ACCOUNT
+    "AdministerFleet",  # see `AccessKey.is_operator`
     "GetStack", "UpdateStack", "LookupEvents",  # CloudFormation and CloudTrail
     "CreateStream", "GetStream", "ListStreams", "DeleteStream", "PutMultiRegionProperties", "PutWitnessRegion",
     "AddPeerCluster", "RemovePeerCluster", "StartBackupJob", "GetBackupJob", "StartRestoreJob", "GetRestoreJob",
@@ -117,6 +119,18 @@ class AccessKey(msgspec.Struct, frozen=True):
         return self.revoked_at is None and (
             self.session.expires_at > trusted_time() if self.session else not self.trust
         )
+
+    @property
+    def is_operator(self) -> bool:
+        """Check whether the key may administer a fleet, which gives it every cluster of every account.
+
+        Applications' keys have `dsql:*` by default, so a wildcard counts only for the user of the fleet's first key.
+        """
+        if self.account != DEFAULT_ACCOUNT or self.trust or self.session:
+            return False
+        if self.principal.endswith(":user/admin"):
+            return matches_action(OPERATOR_ACTION, self.actions)
+        return OPERATOR_ACTION.lower() in map(str.lower, self.actions)
 
     def new_session(self, name: str, seconds: int) -> AccessKey:
         """Return a temporary key of this role for a session name of 2 to 64 ASCII characters."""

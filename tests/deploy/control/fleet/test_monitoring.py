@@ -18,7 +18,7 @@ from typing import Any
 import pytest
 import urllib3
 
-from deploy.control.service.administration import SetQuotas, administer
+from deploy.control.fleet.commands import SET_QUOTAS, ask
 from deploy.server.monitoring.alerts import ALERTS, rules_file
 from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT
 from loadtest.target import free_port
@@ -91,7 +91,7 @@ def test_prometheus_evaluates_every_rule_and_alerts_fire(tmp_path: Path) -> None
         shop = Shop(fleet, fleet.client().create_cluster())
         shop.fill()  # the cluster gets storage nodes
         with prometheus.expecting("BorealAccountNearQuota"):
-            administer(fleet.data(0), SetQuotas(DEFAULT_ACCOUNT, {"clusters": 1}))
+            ask(fleet.data(0), SET_QUOTAS, (DEFAULT_ACCOUNT, {"clusters": 1}))
         missing = {each.name for _, query in QUERIES for each in selectors(query)} - OF_GATEWAYS
         with fleet.connect(0, shop.cluster) as session, session.transaction(force_rollback=True):
             session.pgconn.exec_(b"SELECT 1 / 0")
