@@ -151,7 +151,7 @@ def _install_encryption() -> None:
         return wrapped_keys.get(directory.stat().st_ino) if directory.exists() else None
 
     wrapped_keys: dict[int, bytes] = {}  # tmpfs does not reuse inodes
-    vars(kms)["_PROVIDERS"] = (kms.Provider(KMS_KEY, "", call_kms),)
+    vars(kms)["_PROVIDERS"] = (kms.Provider(KMS_KEY, call_kms),)
     vars(fscrypt).update(
         read_wrapped_key=read_wrapped_key,
         write_wrapped_key=lambda directory, content: wrapped_keys.update({directory.stat().st_ino: content}),
