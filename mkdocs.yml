@@ -68,6 +68,29 @@ nav:
       - docs/reference/metrics.md
       - docs/reference/errors.md
       - docs/reference/sys.md
+      - docs/reference/connections.md
+      - docs/reference/authentication.md
+      - docs/reference/iam.md
+      - docs/reference/secure.md
+      - docs/reference/import.md
+      - docs/reference/change-streams.md
+      - docs/reference/webhooks.md
+      - docs/reference/logical-replication.md
+      - docs/reference/kinesis.md
+      - docs/reference/history.md
+      - docs/reference/as-of.md
+      - docs/reference/branches.md
+      - docs/reference/http-sql.md
+      - docs/reference/analytics.md
+      - docs/reference/vectors.md
+      - docs/reference/mcp.md
+      - docs/reference/disk-space.md
+      - docs/reference/scale-out.md
+      - docs/reference/processes.md
+      - docs/reference/usage.md
+      - docs/reference/encryption.md
+      - docs/reference/erasure.md
+      - docs/reference/isolation.md
       - docs/reference/benchmarks.md
       - docs/reference/optimizations.md
       - docs/reference/optimization-gains.md

@@ -95,7 +95,7 @@ class NodeSettings(msgspec.Struct, frozen=True):
             `journal` alone makes a witness if `members` says so, and otherwise a member without tables. `storage` alone
             makes a storage node, and `frontend` alone a stateless gateway; these two are not members.
         processes: Number of processes that serve PostgreSQL clients, including the main one (see
-            docs/guides/scale-out.md). More than 1 requires Linux.
+            docs/reference/processes.md). More than 1 requires Linux.
         without_tables: Makes a node that has only the `journal` role and is not listed in `members` a member without
             tables, which may lead. Otherwise such a node is a witness.
         members: The founding members, including this node if it is one. Empty means a single node. A listed node's
@@ -273,10 +273,10 @@ class AccessSettings(msgspec.Struct, frozen=True):
             profiles are like `scram`, but require TLS and an IAM token in place of a password. `iam-or-password`
             accepts either, and needs the profile `postgres` and `tls_certificate_file`.
         hba_file: Client authentication rules in the format of PostgreSQL's pg_hba.conf, used instead of
-            `authentication` (see docs/guides/connect.md). Empty means no file.
+            `authentication` (see docs/reference/authentication.md). Empty means no file.
         ident_file: User name maps for the rules in `hba_file`, in the format of PostgreSQL's pg_ident.conf.
         token_keys_file: PEM file with the public keys that verify login tokens, for use with `hba_file`.
-        access_keys_file: File with the access keys that verify IAM tokens (see docs/guides/connect.md). Empty means
+        access_keys_file: File with the access keys that verify IAM tokens (see docs/reference/iam.md). Empty means
             `access-keys.json` in the data directory. Changes to the file take effect immediately.
         cluster_policy_file: JSON file with the cluster policy for IAM logins. An empty file means no policy. Changes to
             the file take effect immediately, and IAM logins are refused while it is missing or invalid.
@@ -403,7 +403,7 @@ class LimitSettings(msgspec.Struct, frozen=True):
         transaction_memory_bytes: How much of a transaction's writes is kept in memory. The rest spills to disk.
         temporary_bytes_max: Maximum total memory for the temporary tables of all sessions.
         connections_max: Maximum number of concurrent client connections, of all `processes` together. It is lowered if
-            the file descriptor limit is too small (see docs/guides/connect.md). Corresponds to PostgreSQL's
+            the file descriptor limit is too small (see docs/reference/connections.md). Corresponds to PostgreSQL's
             max_connections.
         superuser_reserved_connections: How many of `connections_max` are reserved for superusers.
         authentication_seconds: Time limit for a client to complete authentication. Corresponds to PostgreSQL's

@@ -1,6 +1,6 @@
 """Translates a `POST /sql` request into PostgreSQL protocol messages.
 
-The request format is that of `@neondatabase/serverless` 1.x; docs/guides/http-sql.md describes it.
+The request format is that of `@neondatabase/serverless` 1.x; docs/reference/http-sql.md describes it.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@
        └─from─▶ start point ──ChangeReader──▶ Parts ──LineEncoder──▶ Lines ──StreamWriter──▶ client
 
 Each stream is one task. It runs at the pace of the journal or of its client, whichever is slower, and has no queue
-between them. docs/guides/cdc.md describes the client interface.
+between them. docs/reference/change-streams.md describes the client interface.
 """
 
 from __future__ import annotations

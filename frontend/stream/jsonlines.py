@@ -3,7 +3,7 @@
     Part ──Selection──▶ LineEncoder ──▶ Line, Line …        format: transaction, debezium, dsql
 
 Consumers that receive the same changes in the same format share the encoded lines (`Part.encoded`), regardless of their
-roles. docs/guides/cdc.md describes the formats and their fields.
+roles. docs/reference/change-streams.md describes the formats and their fields.
 """
 
 from __future__ import annotations

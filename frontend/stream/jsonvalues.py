@@ -3,7 +3,7 @@
     encode = ObjectEncoders(DEBEZIUM).get(relation, catalog)
     encode([1, "a", Decimal("2.50")])  ->  b'{"id":1,"name":"a","price":"2.50"}'
 
-Hot path: a row of four simple columns takes 0.4 µs. docs/guides/cdc.md lists the mapping of each type.
+Hot path: a row of four simple columns takes 0.4 µs. docs/reference/change-streams.md lists the mapping of each type.
 """
 
 from __future__ import annotations

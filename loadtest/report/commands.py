@@ -75,7 +75,7 @@ COMMANDS = {
         "loadtest.processes --idle-main --processes 2 5 --scripts select-only simple-update tpcb-like --seconds 30",
         "`pgbench` runs on one node with one and four secondary processes. The main process serves no clients. Each "
         "process has the same CPU quota, which stands for a core, so the ratios are projections for a machine with "
-        "more cores. This method [can overstate their gain](../guides/scale-out.md#more-cores-for-one-node).",
+        "more cores. This method [can overstate their gain](processes.md).",
     ),
     "skew": Command(
         "A skewed load",

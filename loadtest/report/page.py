@@ -215,8 +215,8 @@ def _method(results: Results) -> Iterator[str]:
     yield _paragraph(
         "To repeat the run, check out the commit on an idle machine and run `make benchmarks`. It rewrites this page, "
         "the charts and the [raw results](benchmarks/results.json). [Gateways and storage nodes]"
-        "(../internals/capacity.md#measured), [processes](../guides/scale-out.md#more-cores-for-one-node) and "
-        "[vector searches](../guides/vectors.md#performance) have their own measurements."
+        "(../internals/capacity.md#measured), [processes](processes.md) and "
+        "[vector searches](vectors.md#performance) have their own measurements."
     )
 
 

@@ -32,7 +32,7 @@ from tests.tiers import needs_full_node
 
 pytestmark = [needs_full_node("the disk under test is a member's"), pytest.mark.timeout(600)]
 
-GUIDE = (Path(__file__).parents[2] / "docs/guides/disk-space.md").read_text().partition("## Journal retention")[0]
+GUIDE = (Path(__file__).parents[2] / "docs/guides/disk-space.md").read_text().partition("## When the disk is full")[2]
 DISK_BYTES = 96 << 20
 ROW_BYTES = 40_000
 SECONDS_MAX = 120

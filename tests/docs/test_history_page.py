@@ -1,4 +1,4 @@
-"""Run the examples in docs/guides/history.md.
+"""Run the examples in docs/reference/history.md.
 
 Method: run the page's SQL blocks on a node, then run each statement that follows a prompt in psql. The output must
 match the page.
@@ -16,7 +16,7 @@ from tests.docs.transcript import ROOT, code_blocks
 from tests.oracle import client
 from tests.server import Server
 
-PAGE = (ROOT / "docs" / "guides" / "history.md").read_text("utf-8")
+PAGE = (ROOT / "docs" / "reference" / "history.md").read_text("utf-8")
 PROMPT = "postgres=# "
 MORE = "postgres-# "
 

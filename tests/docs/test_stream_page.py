@@ -1,4 +1,4 @@
-"""Run the examples in docs/guides/cdc.md: its SQL, its curl commands with their output, and its program.
+"""Run the SQL, the curl commands and the program of docs/guides/cdc.md and docs/reference/change-streams.md.
 
 Method: run the page's SQL on a node with free ports. Run each curl command until it has printed as many lines as the
 page shows. Timestamps, and numbers derived from them, vary between runs and are masked.
@@ -13,10 +13,11 @@ import sys
 import time
 from pathlib import Path
 
-from tests.docs.transcript import ROOT, code_blocks
+from tests.docs.transcript import ROOT, abbreviates, code_blocks
 from tests.server import Server
 
 PAGE = (ROOT / "docs" / "guides" / "cdc.md").read_text("utf-8")
+REFERENCE = (ROOT / "docs" / "reference" / "change-streams.md").read_text("utf-8")
 ADDRESS = "http://127.0.0.1:8433"
 
 
@@ -32,7 +33,13 @@ def test_examples_match_the_page(tmp_path: Path) -> None:
         with server.connect(application_name="psql") as connection:
             for statement in code_blocks(PAGE, "sql")[0].split(";\n")[:-1]:
                 connection.execute(statement)
-        for block in code_blocks(PAGE, "console"):
+        [first_example] = code_blocks(PAGE, "console")
+        command, expected = first_example.split("\n", 1)
+        shown = begin_of(command.removeprefix("$ "), server, expected.count("\n"))
+        assert abbreviates(expected, shown), shown
+
+        assert code_blocks(REFERENCE, "sql") == code_blocks(PAGE, "sql")[:1]
+        for block in code_blocks(REFERENCE, "console"):
             command, expected = block.split("\n", 1)
             shown = begin_of(command.removeprefix("$ "), server, expected.count("\n"))
             assert masked(shown) == masked(expected), shown

@@ -48,6 +48,12 @@ def masked(text: str) -> list[str]:
     return [line.rstrip() for line in text.splitlines() if line.strip()]
 
 
+def abbreviates(shown: str, output: str) -> bool:
+    """Check whether `shown` is `output`, apart from blank lines and trailing spaces. `…` stands for any text."""
+    shown, output = ("\n".join(each.rstrip() for each in text.splitlines() if each.strip()) for text in (shown, output))
+    return re.fullmatch(".*".join(map(re.escape, shown.split("…"))), output, re.DOTALL) is not None
+
+
 def exchanges(block: str) -> Iterator[tuple[str, str]]:
     """Yield (command, output) for each `$ ` prompt. A command continues on lines that are inside its double quotes."""
     for part in re.split(r"^\$ ", block, flags=re.MULTILINE)[1:]:

@@ -5,7 +5,7 @@
     DIR/clusters/ID/data     account           0700   the service trusts nothing in here
 
 An account's user ID is chosen at random, so that two services on one host do not share it. The group of its clusters'
-directories is the only record of it. docs/guides/isolation.md says what a tenant can still do.
+directories is the only record of it. docs/reference/isolation.md says what a tenant can still do.
 """
 
 from __future__ import annotations
@@ -209,7 +209,9 @@ def _require_privileges(directory: Path) -> None:
             os.fchown(file.fileno(), USER_IDS[-1], USER_IDS[-1])
     except OSError as error:
         refusal = ConfigError(f"isolate_accounts: clusters cannot run with user IDs from {USER_IDS[0]}: {error}")
-        refusal.next_step = "Use the unit boreal-serve.service, or turn the setting off: see docs/guides/isolation.md."
+        refusal.next_step = (
+            "Use the unit boreal-serve.service, or turn the setting off: see docs/reference/isolation.md."
+        )
         raise refusal from error
 
 

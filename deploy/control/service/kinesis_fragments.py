@@ -17,7 +17,7 @@ _CRC_TABLE = [reduce(lambda crc, _: crc >> 1 ^ 0x82F63B78 * (crc & 1), range(8),
 
 
 async def split_record(record: bytes) -> list[bytes]:
-    """Return the records that replace one of the type `full`. docs/guides/cdc.md describes them."""
+    """Return the records that replace one of the type `full`. docs/reference/kinesis.md describes them."""
     members = msgspec.json.decode(record, type=dict[str, msgspec.Raw])
     chunked, fragments = {}, []
     for name in ("before", "after"):

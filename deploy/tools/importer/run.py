@@ -105,7 +105,7 @@ def abort(options: Options) -> None:
             hint = "Name the database with -d or --into."
             if slots := column(origin, f"SELECT slot_name FROM pg_replication_slots WHERE slot_name ~ '^{PREFIX}'"):
                 hint += f" If it was dropped, remove its slot ({_listed(set(slots))}) by hand:"
-                hint += " see docs/guides/from-postgresql.md."
+                hint += " see docs/reference/import.md."
             raise ImportFailure(f'the database "{target.info.dbname}" of Boreal has no import', hint)
         plan, token = _stored_plan(options, target), secrets.token_hex(8)
         progress.claim(target, token)

@@ -1,4 +1,4 @@
-// A client of the PostgreSQL protocol over a WebSocket (docs/guides/http-sql.md).
+// A client of the PostgreSQL protocol over a WebSocket (docs/reference/http-sql.md).
 // Values stay in PostgreSQL's text format, because JavaScript's numbers would round int8 and numeric.
 
 const PROTOCOL_VERSION = 196608;

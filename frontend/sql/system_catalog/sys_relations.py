@@ -104,7 +104,7 @@ def _lock_moves(context: Context) -> Iterator[Row]:
 
 @rows_of("sys", "ranges", from_catalog=False)
 def _ranges(context: Context) -> Iterator[Row]:
-    """The replicas of each key range, in key order. See [Scale out](../guides/scale-out.md).
+    """The replicas of each key range, in key order. See [Ranges](scale-out.md#ranges).
 
     It has rows only in a cluster with storage nodes, and only for members of pg_read_all_stats. `begins_in` names the
     table or index of the range's first key, and is null for the first range and if that table has been dropped. `state`
@@ -144,7 +144,7 @@ def _journal(context: Context, reading: VirtualScanRequest) -> Iterable[list[Row
 
 @batches_of("sys", "schema_changes", conditioned=("position", "committed_at"), order="position")
 def _schema_changes(context: Context, reading: VirtualScanRequest) -> Iterable[list[Row]]:
-    """The objects that DDL has created, altered or dropped. See [Change history](../guides/history.md#ddl)."""
+    """The objects that DDL has created, altered or dropped. See [Change history](history.md#ddl)."""
     return context.system.changes(_journal_range(reading), frozenset(), is_reversed=reading.is_reversed, is_ddl=True)
 
 
@@ -175,7 +175,7 @@ def _journal_range(reading: VirtualScanRequest) -> JournalRange:
 def _conflicts(context: Context, reading: VirtualScanRequest) -> Iterable[list[Row]]:
     """The most recent transactions on this node that failed with a row or schema conflict.
 
-    Each row also identifies the transaction that won the conflict. See [Change history](../guides/history.md).
+    Each row also identifies the transaction that won the conflict. See [Conflicts](history.md#conflicts-sysconflicts).
     """
     return context.system.conflicts()
 

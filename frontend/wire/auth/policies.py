@@ -57,7 +57,7 @@ class InvalidPolicy(BorealError):
     """A policy is malformed or uses something that Boreal does not evaluate. The message names it."""
 
     sqlstate = "22023"
-    next_step = "Correct the policy. docs/guides/connect.md describes the elements that Boreal evaluates."
+    next_step = "Correct the policy. docs/reference/iam.md describes the elements that Boreal evaluates."
 
 
 class _StatementDocument(msgspec.Struct, forbid_unknown_fields=True, rename="pascal"):

@@ -301,7 +301,7 @@ VALUES = [
 ]
 """Type, literal, and the expected value in the formats transaction, debezium and dsql.
 
-The values follow docs/guides/cdc.md and Debezium's documentation.
+The values follow docs/reference/change-streams.md and Debezium's documentation.
 """
 
 

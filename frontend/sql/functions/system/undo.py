@@ -16,7 +16,7 @@ from frontend.types import oids
 def undo_sql(context: Context, txid: int) -> Steps[list[str]]:
     """Return the statements that reverse a committed transaction. Run them in order, in one transaction block.
 
-    The function itself changes nothing. See [Undoing a transaction](../guides/history.md#undoing-a-transaction).
+    The function itself changes nothing. See [Undoing a transaction](history.md#undoing-a-transaction).
     """
     return context.system.undo_statements(txid)
 

@@ -1,4 +1,4 @@
-"""SQL functions that manage webhooks (docs/guides/cdc.md), such as sys.create_webhook."""
+"""SQL functions that manage webhooks (docs/reference/webhooks.md), such as sys.create_webhook."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ def create_webhook(
     """Create a webhook that sends every later transaction to `url`, in order, and return its signing secret.
 
     `tables` is a list such as `account,sales."Order"`, or empty for all tables. An empty `secret` is replaced by a
-    random one. `format` is one of the [message formats](../guides/cdc.md#message-formats). A message that cannot be
+    random one. `format` is one of the [message formats](change-streams.md#message-formats). A message that cannot be
     delivered in `attempts` tries is recorded in sys.webhook_failures. Only superusers may call this function, because
     the node may be able to reach addresses that its clients cannot.
     """

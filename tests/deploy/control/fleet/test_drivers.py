@@ -1,4 +1,4 @@
-"""The printed URL works in six drivers, also after the loss of its first region, as docs/guides/connect.md says.
+"""The printed URL works in six drivers, also after its first region is lost, as docs/reference/connections.md says.
 
 Method: each driver inserts a row in a process without Boreal's variables, and prints the port that it has reached.
 HAProxy runs with the guide's configuration. The test needs Debian's haproxy and libpostgresql-jdbc-java.
@@ -73,8 +73,8 @@ def test_six_drivers_survive_a_region(tmp_path: Path) -> None:
         urls["node"] = urls["django"] = made["singleHostUrl"]
         assert {insert(*each) for each in urls.items()} == {east.pg_port}
 
-        guide = (Path(__file__).parents[4] / "docs/guides/connect.md").read_text()
-        [config] = re.findall(r"(?s)```haproxy\n(.*?)```", guide)
+        page = (Path(__file__).parents[4] / "docs/reference/connections.md").read_text()
+        [config] = re.findall(r"(?s)```haproxy\n(.*?)```", page)
         for each in (east, ohio):
             place = f"127.0.0.1:{each.pg_port} port {urlsplit(each.api_url).port}"
             config = re.sub(r"\S+:5432 port 8400", place, config, count=1)

@@ -436,7 +436,7 @@ def test_commands_follow_the_exported_variables(
         ("service", "get-cluster", "shop", "boreal cluster list"),
         ("service", "get-cluster-policy", name, "put-cluster-policy"),
         ("service", "put-cluster-policy", name, "lockout", "--allow-lockout"),
-        ("service", "put-cluster-policy", name, "misspelled", "connect.md"),
+        ("service", "put-cluster-policy", name, "misspelled", "iam.md"),
         ("auth", "token", "--role", "admin", "add --iam"),
         ("auth", "access-key", "create", "app", "--action", "dsql:DbConect", "did you mean dsql:DbConnect?"),
         ("auth", "access-key", "create", "app", "--data", "nonesuch", "there is no directory nonesuch"),
