@@ -31,7 +31,7 @@ class RemoteError(BorealError):
     """A host is unreachable, or a command failed on it. The message has the host's name and the error output."""
 
     sqlstate = "F0000"
-    next_step = "Check that `ssh HOST sudo true` works without a password, and read `boreal fleet logs INVENTORY`."
+    next_step = "Check that `ssh HOST sudo true` works without a password, and read `journalctl -u boreal-serve` there."
 
 
 class RolloutError(BorealError):
@@ -127,22 +127,3 @@ class Remotes:
     def close(self) -> None:
         """Close the SSH connections."""
         self.each(Remote.close)
-
-    def logs(self, since: str, lines: int) -> list[str]:
-        """Return the most recent lines of all hosts' logs, merged in time order."""
-        command = (
-            f"journalctl --unit={UNIT} --no-pager --quiet "
-            f"--output=short-iso-precise --since={shlex.quote(since)} --lines={lines}"
-        )
-
-        def ask(remote: Remote) -> list[str]:
-            try:
-                return [
-                    f"{line.partition(' ')[0]} {remote.name} {line.partition(' ')[2].partition(' ')[2]}"
-                    for line in remote.run(command).splitlines()
-                ]
-            except RemoteError as error:
-                return [f"~ {error}"]
-
-        merged = [line for found in self.each(ask).values() for line in found]
-        return sorted(merged, key=lambda line: line.partition(" ")[0])[-lines:]

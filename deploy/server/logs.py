@@ -18,7 +18,7 @@ import os
 import sys
 import traceback
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
 from typing import Any, Literal, TextIO
 
@@ -52,6 +52,11 @@ def goes_to_journal(environment: Mapping[str, str], descriptor: int) -> bool:
     return environment.get("JOURNAL_STREAM") == f"{status.st_dev}:{status.st_ino}"
 
 
+def is_escaped(text: str) -> bool:
+    """Check whether a text has none of the characters that `TextFormatter` escapes."""
+    return text.isprintable() or text == text.translate(_ESCAPES)
+
+
 class TextFormatter(logging.Formatter):
     """Escapes control characters, so that a message is one line. Only the frames of a traceback follow it."""
 
@@ -75,10 +80,14 @@ class LimitedHandler(logging.StreamHandler[Any]):
 
     Args:
         process: The payer of this process's other records, or "" if those have no limit.
+
+    Attributes:
+        copy: Also receives each record that is written.
     """
 
     def __init__(self, stream: TextIO, process: str) -> None:
         super().__init__(stream)
+        self.copy: Callable[[logging.LogRecord], None] | None = None
         self._process = process
         self._allowances = Allowances(BURST_SECONDS)
         self._omitted = Counter[tuple[str, str]]()
@@ -110,7 +119,15 @@ class LimitedHandler(logging.StreamHandler[Any]):
         for payer, _ in payers:
             if count := self._omitted.pop(payer, 0):
                 self._notify(record, f"omitted {count} records of {payer[0]}")
+        self._write(record)
+
+    def _write(self, record: logging.LogRecord) -> None:
         super().emit(record)
+        if self.copy is not None:
+            try:
+                self.copy(record)
+            except Exception:  # As in any handler, a message that cannot be formatted must not fail its caller.
+                self.handleError(record)
 
     def format(self, record: logging.LogRecord) -> str:
         text = super().format(record)
@@ -120,8 +137,7 @@ class LimitedHandler(logging.StreamHandler[Any]):
 
     def _notify(self, record: logging.LogRecord, message: str) -> None:
         fields = {"name": record.name, "levelno": logging.WARNING, "levelname": "WARNING", "msg": message}
-        notice = logging.makeLogRecord(fields)
-        super().emit(notice)
+        self._write(logging.makeLogRecord(fields))
 
 
 class JournalFormatter(logging.Formatter):
@@ -181,3 +197,10 @@ def configure(
     audit.logger.disabled = not audits
     audit.logger.setLevel(logging.INFO)  # independent of the general log level
     audit.BUDGET.bytes_per_second = audit.SHARED_BYTES_PER_SECOND if is_shared and audits else 0
+
+
+def set_copy(copy: Callable[[logging.LogRecord], None] | None) -> None:
+    """Pass each record that this process writes to `copy` as well, or stop that with None. Call `configure` first."""
+    for handler in logging.root.handlers:
+        if isinstance(handler, LimitedHandler):
+            handler.copy = copy

@@ -70,6 +70,10 @@ class Operator:
         assert bool(done.returncode) == fails, done.stdout + done.stderr
         return done.stdout + done.stderr
 
+    def logs(self) -> str:
+        script = f". {self.kept}/dsql.env && {sys.executable} -m deploy.cli fleet logs --lines=100000"
+        return self.machines.operate("bash", "-c", script).stdout
+
     def deploy(self, *, fails: bool = False) -> str:
         return self.hosts("deploy", "--yes", "--package", self.package, fails=fails)
 
@@ -157,8 +161,7 @@ def operate(home: Path, features: str = "", addresses: dict[str, str] = ADDRESSE
         patch.setenv("no_proxy", "*")
         with machines.entered():
             yield made
-            logs = machines.operate(*made.command("logs", "--lines=100000"))
-            made.inventory.with_suffix(".log").write_text(logs.stdout)
+            made.inventory.with_suffix(".log").write_text(made.logs())
 
 
 def test_deploy(operator: Operator) -> None:
@@ -174,7 +177,7 @@ def test_deploy(operator: Operator) -> None:
     assert [each.host.release for each in status.hosts] == [describe(operator.package).name] * 6
     key = operator.file("east4", KEY_FILE)
     assert key.stat().st_mode & 0o777 == 0o600
-    assert "Boreal is ready" in (logs := operator.hosts("logs", "--lines=2000"))
+    assert " east4 INFO " in (logs := operator.logs())
     assert key.read_text().strip() not in logs + "".join(file.read_text() for file in operator.kept.iterdir())
 
 

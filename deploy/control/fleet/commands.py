@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from pathlib import Path
-from typing import Any, Literal, NamedTuple
+from typing import Annotated, Any, Literal, NamedTuple
 
 import msgspec
 
@@ -20,6 +20,7 @@ from deploy.control.service.model import AccountId
 from deploy.control.service.prices import Prices
 from deploy.control.service.wake_file import ScrubNote
 from deploy.server.data_directory import holder
+from deploy.server.debug.log_copy import Entry
 from journal.channel import Kind
 
 REFUSED = "FleetRequestRefused"
@@ -104,6 +105,22 @@ class Account(msgspec.Struct):
     quotas: dict[str, int | None]
 
 
+class LogQuery(msgspec.Struct):
+    """Selects a host's newest log records. The level is as in `logging`."""
+
+    age_seconds_max: int
+    count_max: Annotated[int, msgspec.Meta(ge=1, le=100_000)]
+    level_min: int
+
+
+class BundlePart(msgspec.Struct):
+    """A file of a support bundle, or the reason why it is missing."""
+
+    name: str
+    content: str
+    error: str = ""
+
+
 ClusterAction = Literal["SuspendCluster", "ResumeCluster", "UnlockCluster", "DeleteCluster"]
 
 STATUS = reads(Kind[bool, FleetStatus]("status"))
@@ -128,6 +145,11 @@ SET_PRICES = changes(Kind[Prices, bool]("set prices"))
 """Replaces the price list, from the present month on."""
 CHANGE_CLUSTER = changes(Kind[tuple[ClusterAction, str], str]("change cluster"))
 """Changes any account's cluster with this ID, whatever its policy, and returns the account."""
+LIST_HOSTS = reads(Kind[bool, list[Host]]("list hosts"))
+"""Answers from the host's own copy of the state, so it does not wait for a quorum as `STATUS` does."""
+LOG = reads(Kind[LogQuery, list[Entry]]("log"))
+BUNDLE = reads(Kind[list[str], list[BundlePart]]("bundle"))
+"""Returns a host's part of a support bundle, with its running nodes of these placements, or of all if none is named."""
 
 FORWARD = Kind[tuple[str, str, bytes], bytes]("forward")
 """Has another host carry out an operator's request: (host, name of the kind, body) gives the result, in MessagePack."""

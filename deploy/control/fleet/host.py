@@ -20,6 +20,7 @@ from deploy.control.fleet.commands import DRAIN, PUBLISH, STATUS, FleetStatus
 from deploy.control.fleet.comparison import Comparison, is_ready
 from deploy.control.fleet.context import HostContext
 from deploy.control.fleet.control import Control
+from deploy.control.fleet.diagnostics import Diagnostics
 from deploy.control.fleet.growth import Growth
 from deploy.control.fleet.host_keys import JOIN, LINK, PROXY
 from deploy.control.fleet.identity import check_host_key, own_host
@@ -157,6 +158,7 @@ class FleetHost:
         self.guard: Callable[[AwsService], AwsService] = self._registry.guard
         self.operator = OperatorApi(context, self._registry)
         AccountRequests(context, self._registry, self.metering)
+        Diagnostics(context)
         self.audit_replication: Replication = AuditReplicator(
             AuditStore(settings.directory, settings.audit_bytes_max), links, tasks
         )

@@ -57,6 +57,7 @@ from deploy.server.certificates import LocalTls, derive_secret, ensure_local_tls
 from deploy.server.client_environment import ENDPOINT_VARIABLES, admin_key, client_variables, publish
 from deploy.server.config import ConfigError
 from deploy.server.data_directory import lock
+from deploy.server.debug import log_copy
 from deploy.server.node.process import keep_watchdog
 from frontend.errors import SqlError
 from frontend.http.connections import HttpConnections
@@ -125,7 +126,12 @@ def run_service(
         finally:
             watchdog.cancel()
 
-    with lock(settings.directory), contextlib.closing(ForkServer(environment, is_preloaded=is_preloaded)) as forks:
+    # The fork server may be a fork of this process, so it starts before the log's thread.
+    with (
+        lock(settings.directory),
+        contextlib.closing(ForkServer(environment, is_preloaded=is_preloaded)) as forks,
+        log_copy.keep(settings.directory),
+    ):
         machine.install(machine.Machine(SystemProcesses(forks)))
         asyncio.run(run())
 

@@ -84,6 +84,7 @@ class Start(msgspec.Struct, frozen=True):
         stopped_at, applied_by: See `ReplicaSettings`.
         confinement: None unless accounts are isolated.
         size_bytes: The last known size of the tables. It counts against `limits` until all ranges have reported theirs.
+        service_directory: That of the service, to which the node also sends its log.
     """
 
     config: Config
@@ -99,6 +100,7 @@ class Start(msgspec.Struct, frozen=True):
     limits: Limits = Limits()
     size_bytes: int = 0
     detours: Detours = {}
+    service_directory: str = ""
 
 
 class Reroute(msgspec.Struct, frozen=True):

@@ -104,6 +104,15 @@ class HostAddress(NamedTuple):
         return cls(found[1], int(found[2]), int(found[3]))
 
 
+class ApiEndpoint(NamedTuple):
+    """Where to connect for the API, and the name that its certificate must have. `tls` is None for plain HTTP."""
+
+    address: str
+    port: int
+    tls: ssl.SSLContext | None
+    server_name: str
+
+
 @dataclass(frozen=True)
 class ServiceClient:
     """The addresses of a service, and the access key to call it with.
@@ -364,25 +373,33 @@ class ServiceClient:
         """Create the password for a role of the cluster at `endpoint`."""
         return create_token(self.key_id, self.secret, self.addresses.region, endpoint, action_for(role), seconds)
 
-    def _connect(self, host: HostAddress | None, seconds_max: float) -> http.client.HTTPConnection:
-        """Open a connection to a host, or to the API's URL. Raise OSError or ValueError."""
+    def api_endpoint(self) -> ApiEndpoint:
+        """Return where the API of a working host is. Raise ServiceError, or OSError if the CA cannot be read."""
+        return self._endpoint(self._host())
+
+    def _endpoint(self, host: HostAddress | None) -> ApiEndpoint:
+        """Return where the API of a host is, or else that of the API's URL. Raise OSError or ValueError."""
         parts = urlsplit(self.addresses.api_url)
-        if parts.scheme not in ("http", "https"):
+        if parts.scheme not in ("http", "https") or not parts.hostname:
             raise ValueError("the URL must start with http:// or https://")
-        connection = http.client.HTTPConnection(parts.netloc)
-        address, port = connection.host, parts.port or (443 if parts.scheme == "https" else 80)
+        address, port = parts.hostname, parts.port or (443 if parts.scheme == "https" else 80)
         if host is not None:
             address, port = host.address, host.api_port
         elif address.startswith("api.dsql.") and self.addresses.pg_address:  # it may have no DNS entry
             address = self.addresses.pg_address
         if parts.scheme == "http":
-            connection.sock = machine.connect(address, port, seconds_max)
-            return connection
+            return ApiEndpoint(address, port, None, "")
 
         # On a host, any other name may get the operator's certificate, whose CA is not known there.
         context = ssl.create_default_context(cafile=self.api_ca_file or self.addresses.ca_file or None)
-        name = "localhost" if self.is_on_host else connection.host
-        connection.sock = context.wrap_socket(machine.connect(address, port, seconds_max), server_hostname=name)
+        return ApiEndpoint(address, port, context, "localhost" if self.is_on_host else parts.hostname)
+
+    def _connect(self, host: HostAddress | None, seconds_max: float) -> http.client.HTTPConnection:
+        """Open a connection to a host, or to the API's URL. Raise OSError or ValueError."""
+        address, port, tls, name = self._endpoint(host)
+        connection = http.client.HTTPConnection(urlsplit(self.addresses.api_url).netloc)
+        plain = machine.connect(address, port, seconds_max)
+        connection.sock = plain if tls is None else tls.wrap_socket(plain, server_hostname=name)
         return connection
 
 

@@ -24,7 +24,9 @@ from typing import NoReturn
 from deploy.control import machine
 from deploy.control.service.channel import CLUSTER_CODEC, SERVICE_CODEC, Forked, Start
 from deploy.control.service.clusters import SYSTEM
+from deploy.server import logs
 from deploy.server.confinement import enter
+from deploy.server.debug import log_copy
 from deploy.server.node.process import load_tracing, prepare_process
 from frontend.offload.channel import PICKLE, Channel
 from frontend.offload.child_process import ChildProcess
@@ -127,12 +129,13 @@ def _fork_clusters(orders: Channel) -> None:
             end.setblocking(False)
             channel = Channel(end, CLUSTER_CODEC)
             channel.offer(Forked(os.getpid()))
+            copy = _log_sender(start)  # A confined process could no longer reach the socket.
             if start.confinement is not None:
                 os.setsid()  # a process may send SIGCONT to any other in its session
                 enter(start.confinement)
                 allow_inspection()  # local commands reach its sockets through /proc
                 exit_with_parent(pid)
-            run_cluster(start, channel)
+            run_cluster(start, channel, copy)
         except BaseException:
             traceback.print_exc()
         os._exit(1)
@@ -148,7 +151,18 @@ def _fork_clusters(orders: Channel) -> None:
                 print(f"could not fork a node: {error}", file=sys.stderr)
 
 
-def run_cluster(start: Start, channel: Channel) -> NoReturn:
+def _log_sender(start: Start) -> log_copy.Sender | None:
+    """Connect to the service's copy of the log. Return None if there is none, as when the service is stopping."""
+    config = start.config
+    try:
+        directory, prefix = Path(start.service_directory), f"cluster {config.cluster_id}: "
+        return log_copy.Sender(directory, prefix, redacts=bool(config.encryption.kms_key))
+    except OSError as error:
+        print(f"`boreal fleet logs` will lack the records of cluster {config.cluster_id}: {error}", file=sys.stderr)
+        return None
+
+
+def run_cluster(start: Start, channel: Channel, copy: log_copy.Sender | None) -> NoReturn:
     """Set up this newly forked process, run its node until that sleeps or is stopped, and exit."""
     import uvloop
 
@@ -156,6 +170,7 @@ def run_cluster(start: Start, channel: Channel) -> NoReturn:
 
     machine.install(machine.Machine())
     prepare_process(start.config, is_shared=True, cluster=start.config.cluster_id)
+    logs.set_copy(copy)
     with contextlib.suppress(OSError):  # a sandbox may forbid it
         # When memory runs out, the kernel should kill one cluster and not the service with all of them.
         Path("/proc/self/oom_score_adj").write_text(str(OOM_SCORE_ADJUSTMENT))

@@ -722,6 +722,7 @@ class Supervisor:
             limits=self._hooks.limits(record),
             size_bytes=self.accounts.size(record.journal_key).size_bytes,
             detours=self._detours,
+            service_directory=str(self._settings.directory),
         )
 
     async def _follow(self, cluster: _Cluster, process: _Process, record: Cluster) -> None:

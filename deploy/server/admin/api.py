@@ -291,6 +291,7 @@ class Control:
         checkpoints: None on a node that is not a member with a storage view.
         position: Callback that returns the position of the last event that the node has received.
         picture: Callback that returns the node's diagnostic state.
+        workload: Callback that describes the node's sessions and statements.
         ranges: Callback that returns where the ranges are. None on a node that is not a member.
     """
 
@@ -305,6 +306,7 @@ class Control:
     placer: Placer | None = None
     scrubber: Scrubber | None = None
     erasure: Callable[[ErasureOrder], Awaitable[ErasureStatus]] | None = None
+    workload: Callable[[], str] = lambda: "this node runs no SQL"
     token: str = field(default_factory=lambda: secrets.token_urlsafe(32), repr=False)
     is_closed: bool = False
 
@@ -452,6 +454,12 @@ def fetch_node_state(directory: Path) -> bytes:
     Raise ControlError if no node is running there.
     """
     with _post(directory, "picture", Inquiry(), SECONDS_MAX) as response:
+        return response.read()
+
+
+def fetch_workload(directory: Path) -> bytes:
+    """Return `describe_workload` of the node running in `directory`. Raise ControlError if there is none."""
+    with _post(directory, "workload", Inquiry(), SECONDS_MAX) as response:
         return response.read()
 
 

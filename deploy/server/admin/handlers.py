@@ -79,6 +79,7 @@ class AdminHandlers:
             web.post("/control/contains", self._contains),
             web.post("/control/retention", self._retention),
             web.post("/control/scrub", self._scrub),
+            web.post("/control/workload", self._workload),
         ]
 
     @asynccontextmanager
@@ -184,6 +185,10 @@ class AdminHandlers:
     async def _picture(self, request: web.Request) -> web.Response:
         await self._decode_request(request, Inquiry)
         return web.Response(body=msgspec.json.encode(await self._control.picture()))
+
+    async def _workload(self, request: web.Request) -> web.Response:
+        await self._decode_request(request, Inquiry)
+        return web.Response(text=self._control.workload())
 
     async def _ranges(self, request: web.Request) -> web.Response:
         await self._decode_request(request, Inquiry)

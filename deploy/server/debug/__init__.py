@@ -1,1 +1,1 @@
-"""`boreal node debug bundle`: collects the diagnostics needed to troubleshoot a node remotely."""
+"""The diagnostics needed to troubleshoot a node or a host remotely: the parts of bundles, and a copy of the log."""

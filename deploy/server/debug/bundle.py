@@ -106,12 +106,19 @@ def take(
         if name != "node.json" or error:
             yield CollectedPart(name, content, error)
             continue
-        said = msgspec.json.decode(content, type=Picture)
-        yield CollectedPart("status.json", msgspec.json.format(msgspec.json.encode(said.status)))
-        yield CollectedPart("problems.txt", "\n".join(said.status.problems or ["none"]).encode())
-        yield CollectedPart("settings-in-force.json", msgspec.json.format(msgspec.json.encode(said.settings)))
-        yield CollectedPart("metrics.txt", said.metrics.encode())
-        yield CollectedPart("tasks.txt", said.tasks.encode())
+        yield from (CollectedPart(*each) for each in split_picture(content).items())
+
+
+def split_picture(content: bytes) -> dict[str, bytes]:
+    """Return the files for a `Picture` in JSON, by name. Raise ValueError if it is invalid."""
+    picture = msgspec.json.decode(content, type=Picture)
+    return {
+        "status.json": msgspec.json.format(msgspec.json.encode(picture.status)),
+        "problems.txt": "\n".join(picture.status.problems or ["none"]).encode(),
+        "settings-in-force.json": msgspec.json.format(msgspec.json.encode(picture.settings)),
+        "metrics.txt": picture.metrics.encode(),
+        "tasks.txt": picture.tasks.encode(),
+    }
 
 
 def write(target: IO[bytes], folder: str, parts: list[CollectedPart]) -> None:

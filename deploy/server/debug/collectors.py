@@ -118,8 +118,8 @@ def log(subject: Subject) -> str:
     """Return the redacted tail of the node's log."""
     file = subject.log
     if file is None and (number := holder(subject.directory)) is not None:
-        written = Path(os.readlink(f"/proc/{number}/fd/2"))
-        file = written if written.is_file() else None
+        written = Path(os.readlink(f"/proc/{number}/fd/2"))  # A socket or a pipe has no absolute path.
+        file = written if written.is_absolute() and written.is_file() else None
     if file is None:
         return "\n".join(_journal(subject))
     with file.open("rb") as opened:
@@ -209,7 +209,10 @@ def _mount(directory: Path) -> str:
 def host(subject: Subject) -> str:
     """Return the host's load, memory, pressure stall and disk statistics."""
     names = ("uptime", "loadavg", "pressure/cpu", "pressure/io", "pressure/memory", "meminfo", "diskstats")
-    return "\n".join(f"──── /proc/{name}\n{_read(f'/proc/{name}')}" for name in names)
+    # systemd's sandbox hides the files from a service, but allows the system calls behind the first line.
+    loads = " ".join(f"{each:.2f}" for each in os.getloadavg())
+    summary = f"{os.cpu_count()} CPUs, {os.sysconf('SC_PHYS_PAGES') * os.sysconf('SC_PAGESIZE')} bytes, load {loads}"
+    return "\n".join([summary, *(f"──── /proc/{name}\n{_read(f'/proc/{name}')}" for name in names)])
 
 
 def kernel(subject: Subject) -> str:

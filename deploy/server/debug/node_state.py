@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -43,7 +42,7 @@ def capture_node_state(status: NodeStatus, config: Config, metrics: Collector, h
 
     registry = CollectorRegistry()
     registry.register(metrics)
-    return Picture(status, shown_settings(config), generate_latest(registry).decode(), "\n".join(_tasks()), history)
+    return Picture(status, shown_settings(config), generate_latest(registry).decode(), task_stacks(), history)
 
 
 def shown_settings(config: Config) -> dict[str, Any]:
@@ -52,9 +51,11 @@ def shown_settings(config: Config) -> dict[str, Any]:
     return found | {"archive": without_secrets(config.archive.archive)}
 
 
-def _tasks() -> Iterator[str]:
-    """Yield the stack of each asyncio task, with function names and line numbers but no values."""
+def task_stacks() -> str:
+    """Return the stack of each asyncio task, with function names and line numbers but no values."""
+    lines = []
     for task in asyncio.all_tasks():
-        yield f"{task.get_name()}: {getattr(task.get_coro(), '__qualname__', '')}"
+        lines.append(f"{task.get_name()}: {getattr(task.get_coro(), '__qualname__', '')}")
         for frame in task.get_stack(limit=FRAMES_MAX):
-            yield f'  File "{frame.f_code.co_filename}", line {frame.f_lineno} in {frame.f_code.co_name}'
+            lines.append(f'  File "{frame.f_code.co_filename}", line {frame.f_lineno} in {frame.f_code.co_name}')
+    return "\n".join(lines)

@@ -303,6 +303,8 @@ class Node:
         control.placer, control.scrubber = journal.placer, context.scrubber
         if isinstance(journal, Member) and self.view is not None:
             control.erasure = partial(request_erasure, journal)
+        if self.sql is not None:
+            control.workload = self._describe_workload
         if journal.placer is not None:
             context.spawn(_sweep_scratch_directories(directory))
         url = ""
@@ -639,6 +641,12 @@ class Node:
                     f"These secondary processes take no new clients: {numbers}. The log has the reason."
                 )
         return status
+
+    def _describe_workload(self) -> str:
+        from deploy.server.debug.workload import describe_workload  # A node without SQL does not load the sessions.
+
+        assert self.services is not None
+        return describe_workload(self.services)
 
     async def _diagnostic_state(self) -> Picture:
         from deploy.server.monitoring.metrics import (

@@ -11,7 +11,7 @@ import click
 
 from deploy.tools.cli.errors import CommandError
 from deploy.tools.cli.fleet import exit_with_status, restore_host
-from deploy.tools.cli.options import file_option, option
+from deploy.tools.cli.options import file_option
 from journal.system import require_linux
 
 if TYPE_CHECKING:
@@ -168,14 +168,4 @@ def show_status(inventory: Path, as_json: bool) -> None:
     exit_with_status(rollout.status(*rollout.remotes), None, as_json)
 
 
-@click.command("logs")
-@_inventory
-@option("--since", default="-1h", metavar="TIME", help="Start time, in the format of journalctl --since.")
-@option("--lines", type=click.IntRange(1, 100_000), default=200, help="Number of most recent lines to show.")
-def hosts_logs(inventory: Path, since: str, lines: int) -> None:
-    """Show the logs of all hosts, merged in time order."""
-    for line in _connect(inventory).logs(since, lines):
-        click.echo(line)
-
-
-COMMANDS = (hosts_check, hosts_deploy, hosts_logs, hosts_package, hosts_restore, hosts_upgrade)
+COMMANDS = (hosts_check, hosts_deploy, hosts_package, hosts_restore, hosts_upgrade)

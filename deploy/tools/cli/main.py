@@ -26,11 +26,12 @@ from deploy.server.data_directory import DEMO_PREFIX
 from deploy.server.keys.fscrypt import EXIT_KEY
 from deploy.server.node.exit_status import EXIT_AGAIN, EXIT_ERROR, exit_status
 from deploy.server.node.process import keep_watchdog, prepare_process, tune_garbage_collection, unlock_data
-from deploy.tools.cli import accounts, hosts
+from deploy.tools.cli import accounts, hosts, support
 from deploy.tools.cli.access_keys import access_key
 from deploy.tools.cli.auth import cert, token
 from deploy.tools.cli.backup import backup, open_backup, restore
 from deploy.tools.cli.branch import branch
+from deploy.tools.cli.console import console
 from deploy.tools.cli.debug import debug
 from deploy.tools.cli.discovery import NODE_DIRECTORY, node_directory
 from deploy.tools.cli.errors import (
@@ -426,7 +427,7 @@ for _command in (
     stream,
 ):
     main.add_command(_command)
-for _each in (*hosts.COMMANDS, *accounts.COMMANDS):
+for _each in (*hosts.COMMANDS, *accounts.COMMANDS, *support.COMMANDS, console):
     fleet.add_command(_each)
 service.add_command(bill)
 report_errors(main)

@@ -56,6 +56,7 @@ class Fleet:
 
     def __init__(self, directory: Path, *regions: str, wan: str = "", **settings: object) -> None:
         self.root, self.regions, self.services = directory, regions, dict[int, Service]()
+        self._log_level = settings.get("log_level", "warning")
         # A host keeps its PostgreSQL port too, or each restart would change the fleet's state.
         ports = free_ports(2 * len(regions))
         self._pg_ports = ports[len(regions) :]
@@ -118,7 +119,10 @@ class Fleet:
 
     def launch(self, number: int) -> None:
         self.services[number] = Service(
-            self.data(number).parent, "--config", str(self.config(number)), pg_port=self._pg_ports[number]
+            self.data(number).parent,
+            *("--config", str(self.config(number))),
+            pg_port=self._pg_ports[number],
+            log_level=self._log_level,
         )
 
     def settings(self, number: int) -> ServiceSettings:

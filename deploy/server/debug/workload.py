@@ -1,0 +1,45 @@
+"""A node's sessions and costliest statements, for a support bundle. Statements have no literals or comments."""
+
+from __future__ import annotations
+
+from heapq import nlargest
+from typing import TYPE_CHECKING
+
+from frontend.session.state.client import clients_of
+from frontend.session.state.clock import postgres_now
+from frontend.session.system.activity import session_row
+from frontend.sql.parser.redaction import without_values
+
+if TYPE_CHECKING:
+    from frontend.evaluation.system_information import SessionRow
+    from frontend.services.node_state import Services
+
+ROWS_MAX = 30
+TEXT_CHARACTERS_MAX = 500
+"""Together these bound the time for which the event loop scans statements."""
+
+
+def describe_workload(services: Services) -> str:
+    """Return two tables as text. Sessions in a transaction come first, oldest first. Call it in the event loop."""
+    now_us = postgres_now()
+
+    def age_seconds(session: SessionRow) -> float:
+        began_us = session.query_start if session.state == "active" else None
+        return (now_us - (session.transaction_start or began_us or now_us)) / 1e6
+
+    sessions = [session_row(client, is_asking=False) for client in clients_of(services)]
+    lines = [f"──── {len(sessions)} session(s): process ID, seconds in transaction, state, latest statement"]
+    for each in nlargest(ROWS_MAX, sessions, key=age_seconds):
+        state = f"waiting for a lock ({each.lock_awaited})" if each.lock_awaited else each.state
+        lines.append(f"{each.process_id:10} {age_seconds(each):8.1f}  {state:32}  {_shown(each.query)}")
+
+    lines.append("──── statements: calls, total ms, longest ms, ms of waiting for other regions, statement")
+    for row in nlargest(ROWS_MAX, services.statement_statistics.rows(), key=lambda row: row.total_ms):
+        times = f"{row.total_ms:12.1f} {row.max_ms:10.1f} {sum(row.region_waits_ms):10.1f}"
+        lines.append(f"{row.calls:10} {times}  {_shown(row.text)}")
+    return "\n".join(lines)
+
+
+def _shown(sql: str) -> str:
+    # A literal that is cut short still counts as one. A client's text need not be valid UTF-8.
+    return without_values(sql[:TEXT_CHARACTERS_MAX]).encode(errors="replace").decode()
