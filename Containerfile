@@ -11,7 +11,8 @@
 # self-signed certificate. Settings are BOREAL_* environment variables (docs/reference/settings.md).
 
 # This Python is built with profile-guided optimization. RocksDB needs libstdc++.
-FROM docker.io/library/python:3.14-slim AS base
+ARG BASE=docker.io/library/python:3.14-slim
+FROM $BASE AS base
 RUN apt-get update \
     && apt-get install -y --no-install-recommends libstdc++6 ca-certificates \
     && rm -rf /var/lib/apt/lists/*

@@ -44,7 +44,7 @@ UNFINISHED_FILE = "/opt/boreal/unfinished"
 """Exists from before a host's files change until its service is known to work with them."""
 SOCKET_FILE = "/etc/systemd/system/sockets.target.wants/boreal.socket"
 """Exists on a gateway host of an earlier release, whose node is restarted for clients with the active release."""
-_FIXED_SETTINGS = ("domain", "profile", "region", "fleet_host", "fleet_port")
+_FIXED_SETTINGS = ("domain", "profile", "region")
 _AS_SERVICE = (
     f"user=$(systemctl show --property=User --value {UNIT} | grep . || echo root)\n"
     f'[ -d {DIRECTORY} ] || install -d -m 0700 -o "$user" -g "$user" {DIRECTORY}\n'
@@ -195,6 +195,7 @@ class Rollout(Remotes):
         # follow, since they can only join a running fleet.
         states = self.each(lambda remote: remote.run(f"systemctl is-active {UNIT} || true").strip())
         serving = [name for name, facts in self.facts.items() if states[name] == "active" and facts.files[KEY_FILE]]
+        serving = [name for name in serving if not self._has_lost_address(name)]
         for names in (set(self._joined).difference(serving), self.facts.keys() - self._joined):
             self.each(lambda remote: self._change(remote.name), names)
         self._drain_predecessors(first)
@@ -206,6 +207,15 @@ class Rollout(Remotes):
                 self._restart(name)
             elif self._changed(name):
                 self._write(name, self._texts[name])
+
+    def _has_lost_address(self, name: str) -> bool:
+        """Check whether a host's service still runs at an address that the machine no longer has."""
+        try:
+            if "fleet_host" in self._changed(name):
+                self.status(name)
+        except RemoteError:
+            return True
+        return False
 
     def _report(self, status: FleetStatus) -> None:
         """Print the hosts' warnings, and what is left for the operator to do."""
@@ -334,13 +344,21 @@ class Rollout(Remotes):
         self.remotes[name].run(f"{create}; {_replace_script(CONFIGURATION, text)}", text.encode())
 
     def _drain_predecessors(self, name: str) -> None:
-        """Give up on each host whose address now belongs to another one, without waiting for `host_lost_seconds`."""
+        """Give up on each host that has returned as another one, without waiting for `host_lost_seconds`."""
         hosts = self._status_with_retries(name).hosts
         taken = {(each.host.address, each.host.port) for each in hosts if _is_up(each)}
-        for each in hosts:
-            if each.state == "silent" and not each.host.is_draining and (each.host.address, each.host.port) in taken:
-                self.remotes[name].run(f"boreal fleet drain {shlex.quote(each.host.name)} --data {DIRECTORY}")
-                self._say(f"{each.host.address} has lost its disk, so the fleet rebuilds its members")
+
+        # A host whose directory has been erased may also have a new address. Its old settings name the earlier one.
+        for erased in [self._present(each) for each in self.facts if each not in self._joined]:
+            taken.add((str(erased.get("fleet_host")), int(str(erased.get("fleet_port", ServiceSettings().fleet_port)))))
+
+        for host in [each.host for each in hosts if each.state == "silent" and not each.host.is_draining]:
+            drain = f"boreal fleet drain {shlex.quote(host.name)}"
+            if (host.address, host.port) in taken:
+                self.remotes[name].run(f"{drain} --data {DIRECTORY}")
+                self._say(f"{host.address} has lost its disk, so the fleet rebuilds its members")
+            elif (host.address, host.port) not in self._addresses.values():
+                self._say(f"note: {host.address} is silent, and not in the inventory; if it is lost, run `{drain}`")
 
     def _wait(self, name: str, obstacles: Callable[[FleetStatus], list[str]]) -> FleetStatus:
         """Poll a host until its status shows no obstacles. Raise RolloutError if they stop changing."""

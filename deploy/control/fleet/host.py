@@ -11,7 +11,7 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from deploy.control import machine
-from deploy.control.fleet import first_host, ranged_clones, restoration
+from deploy.control.fleet import first_host, moves, ranged_clones, restoration
 from deploy.control.fleet.account_requests import AccountRequests
 from deploy.control.fleet.admission import HostAdmission, JoinError
 from deploy.control.fleet.audit_replication import AuditReplicator
@@ -23,6 +23,7 @@ from deploy.control.fleet.control import Control
 from deploy.control.fleet.diagnostics import Diagnostics
 from deploy.control.fleet.growth import Growth
 from deploy.control.fleet.host_keys import JOIN, LINK, PROXY
+from deploy.control.fleet.host_names import HostNames
 from deploy.control.fleet.identity import check_host_key, own_host
 from deploy.control.fleet.links import Links, Presence, Unavailable, known_addresses, shared_settings
 from deploy.control.fleet.loads import Loads
@@ -38,11 +39,11 @@ from deploy.control.fleet.repair import Repair
 from deploy.control.fleet.rotation import KeyRotation
 from deploy.control.fleet.routes import Routes
 from deploy.control.fleet.set_aside import SetAside
-from deploy.control.fleet.state import MEMBERS, Changes, Host, State
+from deploy.control.fleet.state import ADMISSIONS, MEMBERS, Changes, Host, State
 from deploy.control.fleet.state_backup import StateBackup
 from deploy.control.fleet.status import DIFFERENCES, FULL_DISK, IS_READY, WARNINGS, StatusJudge
 from deploy.control.fleet.takeover import Takeover
-from deploy.control.fleet.tasks import Tasks
+from deploy.control.fleet.tasks import RESTING_SECONDS, Tasks
 from deploy.control.fleet.trust import JOIN_HINT, REMOVED, Trust
 from deploy.control.fleet.usage_exchange import exchange_usage
 from deploy.control.service.api import AwsService, Calls
@@ -115,14 +116,14 @@ class FleetHost:
         self._tasks = tasks
         self._faults = Faults(Path(settings.faults_file), ()) if settings.faults_file else None
         network, host_clock = _surroundings(self._faults)
-        presence = Presence(
-            own.name, (own.address, own.port), shared_settings(settings), state.version, cores=machine.cores()
-        )
-        links = self._links = Links(presence, trust.contexts, tasks, network, trust.refusal)
+        names = self._names = HostNames(network)
+        presence = Presence(own.name, (own.address, own.port), shared_settings(settings), state.version)
+        links = self._links = Links(presence, trust.contexts, tasks, names, trust.refusal, state.hosts)
+        links.announce(cores=machine.cores(), moved_at=own.moved_at)
         self.clock = FleetClock(settings.directory, host_clock, state, links, tasks)
         control = self._control = Control(state, links, tasks, store.directory(SYSTEM) / DATA_NAME, store.accounts)
         loads = self._loads = Loads(links, tasks, supervisor)
-        routes = Routes(state, links, tasks, supervisor)
+        routes = self._routes = Routes(state, links, names, tasks, supervisor)
         context = HostContext(settings, state, control, links, routes, loads, tasks, store, supervisor)
 
         # Quotas and the bill.
@@ -172,6 +173,7 @@ class FleetHost:
         handlers |= {own.name: handlers[LINK], JOIN: (admission.tls, admission.serve_join)}
         self._port = FleetPort(context, handlers, self._nodes.find)
         self._serve_requests(links)
+        moves.serve_sightings(context)
 
         self._publish_soon = tasks.repeat("publish this host's changes", self._publish, PUBLISH_SECONDS)
         self._nodes.on_new_directory = self._publish_soon
@@ -184,6 +186,7 @@ class FleetHost:
             admit=self.metering.admit,
             limits=self.metering.limits,
             applied_by=self._comparison.applied_by,
+            addresses=self._routes.node_addresses,
             on_demand=self._nodes.announce_demand,
             on_login=self._proxy.note_login,
             on_metered=self.metering.note,
@@ -195,8 +198,7 @@ class FleetHost:
             self._tasks.spawn(self._faults.run())
         self._tasks.start()
         self._comparison.start()
-        for each in sockets:
-            self._tasks.spawn(self._port.accept(each))
+        self._tasks.spawn(self._port.listen(sockets, self._own, self._names))
 
         # The presence changes with each commit, and with each demand.
         self._links.on_change.append(self._tasks.stay_active)
@@ -242,6 +244,16 @@ class FleetHost:
         while self._host_count and not await links.wait_until(is_complete, 2 * JOIN_WARNING_SECONDS):
             logger.warning("waiting for the other hosts, of which %d are connected", len(links.present) - 1)
 
+    async def run_until_superseded(self) -> None:
+        """Raise HostIsCopy when a later copy of this host's directory has taken its place."""
+        while (successor := self._links.successor) is None:
+            await self._links.wait_until(lambda: self._links.successor, RESTING_SECONDS)
+
+        # Its members have the identities of the successor's, so they get no time to finish anything.
+        self._supervisor.hold(frozenset())
+        machine.processes().kill_all_nodes()
+        raise moves.mark_as_copy(self._settings.directory, successor)
+
     def check_adoption(self, cluster: Cluster) -> None:
         """Raise ApiError if the fleet cannot run a restored cluster in its regions."""
         changes = adoption(cluster, self._own.name, self._settings, self._state.member_count)
@@ -261,6 +273,7 @@ class FleetHost:
         """End all connections and background work."""
         await self._links.endpoint.close()
         await self._tasks.close()
+        self._names.close()
         self._state.close()
 
     def _connect(self) -> None:
@@ -276,8 +289,17 @@ class FleetHost:
         changes = self._nodes.contributions() | self._takeover.changes() | self._repair.forgotten()
         changes = restoration.progress(self._settings, self._state, self._links, self._store) | changes
         changes = ranged_clones.progress(self._state, self._links, self._store) | changes
+        if known is not None and known.moved_at > own.moved_at:
+            self._links.yield_to((known.address, known.port))
+        if self._links.successor is not None:
+            return {}
         if own != known:
             changes["host", own.name] = own
+
+        # A host that joins finds the others by their admissions.
+        admission, address = self._state.read(ADMISSIONS).get(own.name), f"{own.address}:{own.port}"
+        if own.moved_at and admission is not None and admission.address != address:
+            changes[ADMISSIONS.name, own.name] = replace(admission, address=address)
         return changes
 
     async def _publish(self) -> bool:

@@ -42,7 +42,8 @@ def own_host(settings: ServiceSettings, *, may_move: bool) -> Host:
     """Return this host's record, and give it a name if it has none.
 
     Raises:
-        ConfigError: Its region or address has changed. `may_move` allows that, because no other host knows them yet.
+        ConfigError: Its region has changed, or its address has without `moves`. `may_move` allows both, because no
+            other host knows them yet.
     """
     file = settings.directory / HOST_FILE_NAME
     earlier = read_host(settings.directory) if file.exists() else None
@@ -59,13 +60,17 @@ def own_host(settings: ServiceSettings, *, may_move: bool) -> Host:
         pg_port=settings.pg_port,
         backup_target=settings.backup_address,
     )
+    if earlier is not None and not may_move:
+        host = msgspec.structs.replace(host, first_address=earlier.first_address, moved_at=earlier.moved_at)
     if earlier is None or (may_move and earlier != host):
         replace_file(file, msgspec.json.encode(host))
     elif (earlier.region, earlier.address, earlier.port) != (host.region, host.address, host.port):
         refusal = ConfigError(
             f"this directory belongs to the host {earlier.address}:{earlier.port} in {earlier.region}"
         )
-        refusal.next_step = "Restore region, fleet_host and fleet_port, or join as a new host with an empty directory."
+        refusal.next_step = "Restore its region, or join as a new host with an empty directory."
+        if earlier.region == host.region:
+            refusal.next_step = "Start it with `boreal serve` at the new address first, or run `boreal fleet move`."
         raise refusal
     return host
 

@@ -64,6 +64,7 @@ class Presence(msgspec.Struct, frozen=True):
         clock_ahead_us: How far its clock is ahead of the fleet's time. 0 if it agrees; None if its release cannot tell.
         detours, poor_links: The hosts that it reaches through a third one, and those that answer it slowly (`routes`).
         has_been_ready: A status has found all its nodes caught up since it started.
+        moved_at: As in `Host`.
     """
 
     name: str
@@ -91,6 +92,7 @@ class Presence(msgspec.Struct, frozen=True):
     detours: frozenset[str] = frozenset()
     poor_links: frozenset[str] = frozenset()
     has_been_ready: bool = False
+    moved_at: int = 0
 
     @property
     def has_space(self) -> bool:
@@ -119,6 +121,7 @@ class Presence(msgspec.Struct, frozen=True):
 
 
 _PRESENCE = Kind[Presence, None]("presence")
+_SUPERSEDED = Kind[Address, None]("superseded")
 PING = Kind[bool, bool]("ping")
 
 
@@ -131,6 +134,7 @@ class Links:
         on_change: Callbacks for changes of `present`.
         problem: Why the latest attempt to connect failed.
         is_removed: Another host has said that this one has been removed from the fleet.
+        successor: The address at which a later copy of this host's directory has taken its place, or None.
     """
 
     def __init__(
@@ -140,7 +144,9 @@ class Links:
         tasks: Tasks,
         network: Network | None = None,
         refusal: Callable[[bytes], str] = lambda _: "",
+        hosts: Mapping[str, Host] | None = None,
     ) -> None:
+        self._hosts = {} if hosts is None else hosts
         self._refusal = refusal
         self.network = network or machine.environment().network
         self.name = own.name
@@ -148,8 +154,10 @@ class Links:
         self.on_change: list[Callable[[], None]] = []
         self.problem = ""
         self.is_removed = False
+        self.successor: Address | None = None
         self.endpoint = open_endpoint(contexts, network)
         self.endpoint.serve(_PRESENCE, self._on_presence)
+        self.endpoint.serve(_SUPERSEDED, lambda _, address, __: self.yield_to(address))
         self.endpoint.serve(PING, lambda _, __, reply: reply(True))
         self._detours: Mapping[Host, Host] = {}
         self._tasks = tasks
@@ -161,6 +169,18 @@ class Links:
     def is_up(self, name: str) -> bool:
         """Check whether a host is connected and is not stopping."""
         return name in self.present and not self.present[name].is_stopping
+
+    def locate(self, host: Host) -> Host:
+        """Return a host with its present address. The state learns of a move only with a quorum, which may need it."""
+        presence = self.present.get(host.name)
+        if presence is None or presence.address == (host.address, host.port):
+            return host
+        return msgspec.structs.replace(host, address=presence.address[0], port=presence.address[1])
+
+    def yield_to(self, successor: Address) -> None:
+        """Note that this host has been superseded, so that it stops."""
+        self.successor = successor
+        self._notify()
 
     def can_run(self, name: str, placement: Placement) -> bool:
         """Check whether a host is up, and its member of a placement is not known to fail."""
@@ -294,6 +314,9 @@ class Links:
         if presence.name == own.name:
             return  # a seed is another address of this host
 
+        if channel not in self._names and not self._is_latest_copy(channel, presence):
+            return
+
         # The first presence on a connection says who is at its other end. This host answers even if it refuses the
         # other, so that both can report which settings differ.
         if channel not in self._names:
@@ -308,6 +331,28 @@ class Links:
 
         self.present[presence.name] = presence
         self._hosts_changed()
+
+    def _is_latest_copy(self, channel: Channel, presence: Presence) -> bool:
+        """Check whether a host that connects has not been superseded, and disconnect the copies of it that have."""
+        name, arriving = presence.name, (presence.moved_at, presence.address)
+        connected = recorded = arriving
+        if (other := self.present.get(name)) is not None:
+            connected = other.moved_at, other.address
+        if (host := self._hosts.get(name)) is not None:
+            recorded = host.moved_at, (host.address, host.port)
+
+        # A host that has never moved can still differ from an old state, if it has changed its address while alone.
+        latest = max(arriving, connected, recorded)
+        if not latest[0]:
+            return True
+        superseded = [channel] if arriving != latest else []
+        if connected != latest:
+            superseded += [each for each, its_name in self._names.items() if its_name == name]
+        for each in superseded:
+            each.send(_SUPERSEDED, latest[1])
+            each.flush()
+            each.close()
+        return arriving == latest
 
     def _on_closed(self, channel: Channel) -> None:
         name = self._names.pop(channel)

@@ -50,9 +50,9 @@ RETIRE = Kind[tuple[str, int], bool]("retire")
 
 
 def member_setting(placement: Placement, node: Node, host: Host) -> MemberSetting:
-    """Return a node's name and address."""
-    address = f"{placement.journal}-{node.number}@{host.address}"
-    return MemberSetting(node.name, address, host.port, node.slot.role == "witness")
+    """Return a node's name, and its address as its journal stores it. `Routes.node_addresses` has the present one."""
+    address, port = host.member_address
+    return MemberSetting(node.name, f"{placement.journal}-{node.number}@{address}", port, node.slot.role == "witness")
 
 
 def adoption(record: Cluster, host: str, settings: ServiceSettings, member_count: int) -> Changes:

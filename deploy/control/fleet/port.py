@@ -11,11 +11,12 @@ import logging
 import math
 import socket
 import ssl
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 
 from deploy.control import machine
 from deploy.control.fleet.context import HostContext
 from deploy.control.fleet.host_keys import LINK
+from deploy.control.fleet.host_names import FRESH_SECONDS, HostNames, is_name
 from deploy.control.fleet.proxy import STALLED_MAX, copy_bytes
 from deploy.control.fleet.state import Host
 from deploy.control.service.router import ClientConnection, server_name
@@ -62,6 +63,33 @@ class FleetPort:
         self._stalled = PendingConnections(STALLED_MAX, STALLED_MAX, math.inf)
         self._loop = asyncio.get_running_loop()
         self._pending = PendingConnections(PENDING_MAX, PENDING_PER_ADDRESS_MAX, PENDING_SECONDS_MAX)
+
+    async def listen(self, sockets: Sequence[machine.Socket], own: Host, names: HostNames) -> None:
+        """Serve the caller's sockets, and the addresses that this host's name gets later, until canceled."""
+        for each in sockets:
+            self._tasks.spawn(self.accept(each))
+        first = {each.getsockname()[0] for each in sockets}
+        later: dict[str, asyncio.Task[None]] = {}
+        logged = ""
+
+        while is_name(own.address):
+            wanted = set(names.addresses_of(own.address)) - first
+            for address in later.keys() - wanted:
+                later.pop(address).cancel()
+            for address in wanted - later.keys():
+                try:
+                    [listening] = await machine.listen(address, own.port)
+                except OSError as error:  # DNS may change before the machine does.
+                    if logged != address:
+                        logger.warning("could not listen on %s, the address of %s: %s", address, own.address, error)
+                    logged = address
+                else:
+                    later[address] = self._tasks.spawn(self._accept_and_close(listening))
+            await asyncio.sleep(FRESH_SECONDS)
+
+    async def _accept_and_close(self, listening: machine.Socket) -> None:
+        with listening:
+            await self.accept(listening)
 
     async def accept(self, listening: machine.Socket) -> None:
         """Serve a listening socket until the task is canceled."""

@@ -232,7 +232,7 @@ class Proxy:
 
     async def _proxy(self, node: Node, client: machine.Socket, message: Client) -> bool:
         """Start proxying a client. Return False if the host does not answer, and raise SqlError if it refuses."""
-        host = self._state.hosts[node.host]
+        host = self._links.locate(self._state.hosts[node.host])
         with contextlib.ExitStack() as closing:
             try:
                 async with asyncio.timeout(self._settings.wake_seconds_max + CONNECT_SECONDS_MAX):

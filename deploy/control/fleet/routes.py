@@ -22,10 +22,11 @@ from functools import partial
 from statistics import median
 
 from deploy.control import machine
-from deploy.control.fleet.links import PING, REDIAL_SECONDS, Links, Unavailable, peer_at
+from deploy.control.fleet.host_names import HostNames
+from deploy.control.fleet.links import PING, REDIAL_SECONDS, Address, Links, Unavailable, peer_at
 from deploy.control.fleet.state import Host, State
 from deploy.control.fleet.tasks import Tasks
-from deploy.control.service.clusters import SYSTEM, cluster_of
+from deploy.control.service.clusters import SYSTEM, Cluster, cluster_of
 from deploy.control.service.supervisor import Supervisor
 from journal.channel import Channel, Kind
 
@@ -98,14 +99,16 @@ class Routes:
         late: The hosts that have not answered for `LATE_TICKS`, directly or through another.
     """
 
-    def __init__(self, state: State, links: Links, tasks: Tasks, supervisor: Supervisor) -> None:
+    def __init__(self, state: State, links: Links, names: HostNames, tasks: Tasks, supervisor: Supervisor) -> None:
         self.late: set[str] = set()
         self._state = state
         self._links = links
+        self._names = names
         self._tasks = tasks
         self._supervisor = supervisor
         self._paths: dict[str, _Path] = {}
         self._tick = 0
+        self._published: object = None
         self._pinged_for_others_at: dict[str, float] = {}  # by host, on the monotonic clock
         links.serve(_PING_FOR_ME, self._ping_for_other)
         tasks.repeat("check the links to the other hosts", self._check, TICK_SECONDS, rests_if=lambda: state.is_alone)
@@ -124,7 +127,20 @@ class Routes:
 
         # The connection is not authenticated, so a host forwards nothing unless one of the fleet has needed it.
         is_wanted = machine.monotonic() < self._pinged_for_others_at.get(name, -math.inf) + FORWARD_SECONDS
-        return state.hosts.get(name) if is_wanted else None
+        return self._links.locate(state.hosts[name]) if is_wanted and name in state.hosts else None
+
+    def node_addresses(self, record: Cluster) -> dict[str, Address]:
+        """Return where the nodes of a local node's journal are now, by their TLS server names."""
+        hosts, placement = self._state.hosts, self._state.placements.get(record.placement)
+        if placement is None or record.membership is None:
+            return {}
+        nodes = [node for node in placement.all_nodes if node.host in hosts]
+        return {f"{placement.journal}-{node.number}": self._address_of(hosts[node.host]) for node in nodes}
+
+    def _address_of(self, host: Host) -> Address:
+        """Return a host's present IP address and port, or its name while DNS has never answered."""
+        host = self._links.locate(host)
+        return next(iter(self._names.addresses_of(host.address)), host.address), host.port
 
     # ── the direct link ────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -137,8 +153,14 @@ class Routes:
         self._publish()
 
     def _follow_hosts(self) -> None:
-        hosts = {name: host for name, host in self._state.hosts.items() if name != self._links.name}
-        for name in [name for name in self._paths if name not in hosts]:
+        links = self._links
+        hosts = {name: links.locate(host) for name, host in self._state.hosts.items() if name != links.name}
+
+        # What is known of the way to a host does not apply to its next address.
+        addresses = {(name, host.address, host.port) for name, host in hosts.items()}
+        for name in [
+            name for name, it in self._paths.items() if (name, it.host.address, it.host.port) not in addresses
+        ]:
             path = self._paths.pop(name)
             self._pinged_for_others_at.pop(name, None)
             for each in (path.dialing, path.asking):
@@ -294,7 +316,13 @@ class Routes:
 
         detours = {it.host: paths[it.helper].host for it in paths.values() if it.helper}
         links.use_detours(detours)
-        self._supervisor.use_detours({(to.address, to.port): (by.address, by.port) for to, by in detours.items()})
+
+        # A node's routes follow from these three, and most ticks change none of them.
+        addresses = {name: self._address_of(host) for name, host in self._state.hosts.items()}
+        if self._published != (published := (detours, addresses, self._state.version)):
+            self._published = published
+            self._supervisor.reroute({self._address_of(to): self._address_of(by) for to, by in detours.items()})
+
         links.announce(
             detours=frozenset(host.name for host in detours),
             poor_links=frozenset(name for name, it in paths.items() if it.is_poor and name in links.present),

@@ -28,6 +28,7 @@ import sdnotify
 from deploy.control import machine
 from deploy.control.fleet.first_host import ensure_fleet
 from deploy.control.fleet.host import FleetHost
+from deploy.control.fleet.moves import confirm_address
 from deploy.control.service.api import AwsService, Calls, serve_api
 from deploy.control.service.audit import AuditLog
 from deploy.control.service.backup_api import backup_service
@@ -157,13 +158,19 @@ async def serve_host(
     """
     async with contextlib.AsyncExitStack() as closing:
 
-        def spawn(work: Coroutine[Any, Any, object]) -> asyncio.Task[object]:
+        def spawn[Result](work: Coroutine[Any, Any, Result]) -> asyncio.Task[Result]:
             task = asyncio.create_task(work)
             closing.callback(task.cancel)
             return task
 
+        # A host may have to wait for the others before it has a place in the fleet.
+        stopped, placed = spawn(stop.wait()), spawn(confirm_address(settings))
+        await asyncio.wait([stopped, placed], return_when=asyncio.FIRST_COMPLETED)
+        if stop.is_set():
+            return
+
         # The fork server is still importing, so the work on the disk comes before the wait for it.
-        settings, sockets = await _open_ports(settings, closing)
+        settings, sockets = await _open_ports(placed.result(), closing)
         await ensure_fleet(settings)
         files = _certificates(settings)
         store = ClusterStore(settings)
@@ -190,7 +197,8 @@ async def serve_host(
             await joined
             await router.run(sockets.pg)
 
-        tasks = list(map(spawn, (route(), stop.wait(), metering.run(), metering.ledger.run())))
+        superseded = spawn(fleet.run_until_superseded())
+        tasks = [stopped, superseded, spawn(route()), spawn(metering.run()), spawn(metering.ledger.run())]
         closing.push_async_callback(supervisor.close)
         closing.push_async_callback(lifecycle.stop)
         for cluster in store.all():  # resumes interrupted clones and deletions
@@ -201,7 +209,7 @@ async def serve_host(
         await asyncio.wait([joined, *tasks], return_when=asyncio.FIRST_COMPLETED)
         if stop.is_set():
             return
-        joined.result()
+        (superseded if superseded.done() else joined).result()
         fleet.on_certificates = reload.set
         reload.set()
 

@@ -55,6 +55,8 @@ class Host(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         name: Random, and stored in its directory, so that a host that has lost its disk returns as another one.
         is_draining: An operator has asked for its nodes to be moved away.
+        first_address: The address and port that it had before its first move, or None if it has never moved.
+        moved_at: The Unix time of its latest move, or 0. Of two copies of its directory, the later one runs (`moves`).
     """
 
     name: str
@@ -69,6 +71,13 @@ class Host(msgspec.Struct, frozen=True, kw_only=True):
     client_host: str = ""
     pg_port: int = 0
     backup_target: str = ""
+    first_address: tuple[str, int] | None = None
+    moved_at: int = 0
+
+    @property
+    def member_address(self) -> tuple[str, int]:
+        """Return the address and port that journals store for its nodes. They never change."""
+        return self.first_address or (self.address, self.port)
 
 
 class Slot(msgspec.Struct, frozen=True):

@@ -14,7 +14,7 @@ from typing import Annotated, Literal, get_args
 
 import msgspec
 
-from deploy.control.service.detours import Detours
+from deploy.control.service.detours import Detours, NodeAddresses
 from deploy.control.service.streams import Grant, GrantWanted, StreamOrders, StreamReport
 from deploy.server.config import Config
 from deploy.server.confinement import Confinement
@@ -101,12 +101,14 @@ class Start(msgspec.Struct, frozen=True):
     size_bytes: int = 0
     detours: Detours = {}
     service_directory: str = ""
+    addresses: NodeAddresses = {}
 
 
 class Reroute(msgspec.Struct, frozen=True):
-    """Reach these hosts through others from now on, and all the rest directly."""
+    """Reach these hosts through others from now on, and all the rest directly. Find these nodes at these addresses."""
 
     detours: Detours
+    addresses: NodeAddresses
 
 
 class PeerSocket(msgspec.Struct, frozen=True):

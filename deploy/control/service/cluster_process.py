@@ -137,7 +137,7 @@ async def _run(start: Start, channel: Channel, abandon: Callable[[], None]) -> i
     try:
         # Until a clean stop replaces it, this wake time has the next service start the node again.
         write_wake_time(data.parent, 0.0)
-        detours = DetourNetwork(start.detours)
+        detours = DetourNetwork(start.detours, start.addresses)
         node, network = await _create_node(start, detours)
         process = _ClusterProcess(node, channel, start, network, detours, abandon)
         process.start()  # The node needs the sockets of its peers to start.
@@ -595,7 +595,7 @@ class _ClusterProcess:
                 case Evacuate() if self._node.listener is not None:
                     self.moved.evacuate(message)
                 case Reroute():
-                    self._detours.use(message.detours)
+                    self._detours.use(message.detours, message.addresses)
                 case Wake(has_demand=True):
                     self._take_demand()
                 case _ if client is not None and self._node.listener is None:

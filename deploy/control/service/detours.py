@@ -1,4 +1,8 @@
-"""Sends a node's connections through a third host where its own host has found a link to be bad (`fleet.routes`)."""
+"""Sends a node's connections where its host says (`fleet.routes`).
+
+That is the present address of the other node's host, whatever the journal has stored, or a third host if the direct
+link is bad.
+"""
 
 from __future__ import annotations
 
@@ -14,6 +18,10 @@ from journal.frames import abort
 Address = tuple[str, int]
 Detours = Mapping[Address, Address]
 """The fleet port of the host to connect through, by that of the host to reach."""
+NodeAddresses = Mapping[str, Address]
+"""The present fleet port of the host of each node, by the node's TLS server name."""
+_Target = tuple[str, Address]
+"""A node's TLS server name, and its address as the journal has stored it."""
 
 
 class DetourNetwork:
@@ -21,25 +29,31 @@ class DetourNetwork:
 
     _network: Network
 
-    def __init__(self, detours: Detours) -> None:
+    def __init__(self, detours: Detours, addresses: NodeAddresses) -> None:
         self._detours = detours
-        self._attempts: dict[asyncio.Timeout, Address] = {}
-        self._writers = weakref.WeakKeyDictionary[asyncio.StreamWriter, Address]()
+        self._addresses = dict(addresses)
+        self._attempts: dict[asyncio.Timeout, _Target] = {}
+        self._writers = weakref.WeakKeyDictionary[asyncio.StreamWriter, _Target]()
 
     def over(self, network: Network) -> DetourNetwork:
         """Open all connections on this network, and return the result."""
         self._network = network
         return self
 
-    def use(self, detours: Detours) -> None:
-        """Replace the detours, and end the connections whose way has changed. Their users connect again."""
-        changed = {address for address, _ in detours.items() ^ self._detours.items()}
+    def use(self, detours: Detours, addresses: NodeAddresses) -> None:
+        """Follow new routes, and end the connections whose way has changed. Their users connect again."""
+        earlier = {target: self._next_hop(target) for target in (*self._attempts.values(), *self._writers.values())}
+
+        # A node that has left the placement keeps its address, because it may still be finishing its work.
         self._detours = detours
-        for attempt, address in self._attempts.items():
-            if address in changed and not attempt.expired():
+        self._addresses |= addresses
+        changed = {target for target, address in earlier.items() if self._next_hop(target) != address}
+
+        for attempt, target in self._attempts.items():
+            if target in changed and not attempt.expired():
                 attempt.reschedule(0)
-        for writer, address in list(self._writers.items()):
-            if address in changed:
+        for writer, target in list(self._writers.items()):
+            if target in changed:
                 del self._writers[writer]
                 abort(writer)
 
@@ -51,16 +65,20 @@ class DetourNetwork:
         self, host: str, port: int, tls: ssl.SSLContext | None
     ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
         """Open a connection to NAME@ADDRESS. Raise OSError, which is TimeoutError if the way changes meanwhile."""
-        name, address = split_host(host)
-        target = address, port
-        if (helper := self._detours.get(target)) is not None:
-            host, port = f"{name}@{helper[0]}", helper[1]
+        name, stored_address = split_host(host)
+        target = name, (stored_address, port)
+        address, port = self._next_hop(target)
 
         async with asyncio.timeout(None) as attempt:
             self._attempts[attempt] = target
             try:
-                reader, writer = await self._network.connect(host, port, tls)
+                reader, writer = await self._network.connect(f"{name}@{address}", port, tls)
             finally:
                 del self._attempts[attempt]
         self._writers[writer] = target
         return reader, writer
+
+    def _next_hop(self, target: _Target) -> Address:
+        name, stored_address = target
+        address = self._addresses.get(name, stored_address)
+        return self._detours.get(address, address)

@@ -136,7 +136,7 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
         verify_seconds: Interval at which the files of sleeping clusters are verified. 0 turns it off.
         idle_status_seconds: GetCluster reports a cluster as IDLE after it has slept for this long without a change.
         fleet_host, fleet_port: Address or host name, and port, at which the other hosts of a fleet reach this one.
-            They cannot be changed once there is a second host. Without `fleet_host`, no other host can join.
+            A host keeps its identity and data when they change. Without `fleet_host`, no other host can join.
         fleet_seeds: ADDRESS:PORT of some hosts of the fleet, through which this one finds it. A host with seeds never
             starts a new fleet by itself, even after it has lost its disk.
         availability_zone: Hosts of one zone may fail together, so a cluster's members are put in different zones.

@@ -57,7 +57,7 @@ from deploy.control.service.channel import (
 )
 from deploy.control.service.child import Child
 from deploy.control.service.clusters import SYSTEM, Cluster, ClusterStore, cluster_of, peer_endpoint
-from deploy.control.service.detours import Detours
+from deploy.control.service.detours import Detours, NodeAddresses
 from deploy.control.service.node_condition import NodeCondition
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.streams import Grant, GrantWanted, StreamOrders, StreamReport
@@ -102,6 +102,7 @@ class _Process(Child):
     is_held: bool = False
     is_paused: bool = False
     load: NodeLoad | None = None
+    routes: Reroute | None = None  # the latest that it has been sent
     key_numbers: Container[int] = ()  # the node numbers that its cancel keys may have
     moved_keys: deque[tuple[int, int]] = field(default_factory=lambda: deque(maxlen=MOVED_KEYS_MAX))
     moves: set[asyncio.Task[None]] = field(default_factory=set)
@@ -187,7 +188,7 @@ class Hooks:
     Attributes:
         destinations: Where the sessions go that leave a node. None means the supervisor's own nodes.
         admit: Raises SqlError if a quota does not allow a client to wake a node.
-        limits, applied_by: Return these fields of `Start` for a node that starts.
+        limits, applied_by, addresses: Return these fields of `Start` for a node that starts.
         on_demand: Called after `Supervisor.demanded` has changed.
         on_login: Called with the identifier of a node, and the address and port of a client that has logged in.
         on_metered: Called with the usage that a node has reported.
@@ -198,6 +199,7 @@ class Hooks:
     admit: Callable[[Cluster], None] = lambda _: None
     limits: Callable[[Cluster], Limits] = lambda _: Limits()
     applied_by: Callable[[Cluster], AppliedBy] = lambda _: ()
+    addresses: Callable[[Cluster], NodeAddresses] = lambda _: {}
     on_demand: Callable[[], None] = lambda: None
     on_login: Callable[[str, str, int], None] = lambda *_: None
     on_metered: Callable[[Cluster, Metered], None] = lambda *_: None
@@ -310,13 +312,16 @@ class Supervisor:
             self._clusters[identifier] = _Cluster(identifier)
         self._changed()
 
-    def use_detours(self, detours: Detours) -> None:
-        """Have all nodes reach these hosts through others from now on, and all the rest directly."""
-        if detours != self._detours:
-            self._detours = detours
-            for cluster in self._clusters.values():
-                if cluster.process is not None and cluster.process.phase != "stopping":
-                    cluster.process.channel.send(Reroute(detours))
+    def reroute(self, detours: Detours) -> None:
+        """Have all nodes reach these hosts through others from now on, and ask `Hooks.addresses` again for each."""
+        self._detours = detours
+        for cluster in self._clusters.values():
+            process, record = cluster.process, self._store.get(cluster.identifier)
+            if process is None or process.phase == "stopping" or record is None or record.membership is None:
+                continue
+            if process.routes != (routes := Reroute(detours, self._hooks.addresses(record))):
+                process.routes = routes
+                process.channel.send(routes)
 
     async def hand_over_peer(self, identifier: str, peer: machine.Socket) -> None:
         """Pass another node's unread socket to a node, if that runs within `PEER_SECONDS_MAX`. This wakes nothing.
@@ -723,6 +728,7 @@ class Supervisor:
             size_bytes=self.accounts.size(record.journal_key).size_bytes,
             detours=self._detours,
             service_directory=str(self._settings.directory),
+            addresses=self._hooks.addresses(record),
         )
 
     async def _follow(self, cluster: _Cluster, process: _Process, record: Cluster) -> None:

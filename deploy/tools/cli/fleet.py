@@ -107,7 +107,7 @@ def token(data: Path | None, lists: bool, revoke: str | None) -> None:
 def join(text: str, config_file: Path | None, **flags: str | None) -> None:
     """Join a fleet with a TOKEN from `boreal fleet token`, or with - for standard input. The service must be stopped.
 
-    The host's region, address and fleet_port cannot be changed afterward.
+    The host's region cannot be changed afterward.
 
     This also brings back a host that has been removed, and replaces the key of one that has not.
     """
@@ -124,6 +124,26 @@ def join(text: str, config_file: Path | None, **flags: str | None) -> None:
     variables = sorted(name for name in os.environ if name.startswith("BOREAL_"))
     reminder = f", and the same {', '.join(variables)}" if variables else ""
     click.echo(f"joined the fleet in {settings.region}; start this host with `{shlex.join(command)}`{reminder}")
+
+
+@fleet.command()
+@_config
+@click.confirmation_option(
+    prompt="If another machine still runs as this host, commits can be lost. Is it certain that none does?"
+)
+def move(config_file: Path | None) -> None:
+    """Let this host continue at its fleet_host without the other hosts' confirmation. Its service must be stopped.
+
+    A host normally needs only a restart with its new address. This is for one that refuses to start, because hosts that
+    must confirm the move are lost, or because its directory is a copy that is now to replace the original.
+    """
+    from deploy.control.fleet.moves import record_move
+
+    async def record(settings: ServiceSettings) -> None:
+        record_move(settings)
+
+    _run_stopped(record, settings := _settings(config_file))
+    click.echo(f"this host is now at {settings.fleet_host}:{settings.fleet_port}; start its service")
 
 
 @fleet.command()

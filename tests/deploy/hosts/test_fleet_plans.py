@@ -73,7 +73,8 @@ def test_what_needs_a_restart(tmp_path: Path) -> None:
     assert inspect(tmp_path, ["k"] * 3) == ("", [[]] * 3)
     assert inspect(tmp_path, ["k"] * 3, file=UNFINISHED_FILE) == ("", [["restart the service"]] * 3)
     assert "restart the service" in inspect(tmp_path, ["k"] * 3, "settings.awake_max = 5")[1][0]
-    assert "fleet_port cannot be changed" in inspect(tmp_path, ["k"] * 3, "settings.fleet_port = 5")[0]
+    assert "restart the service" in inspect(tmp_path, ["k"] * 3, "settings.fleet_port = 5")[1][0]
+    assert "profile cannot be changed" in inspect(tmp_path, ["k"] * 3, 'settings.profile = "postgres"')[0]
 
 
 @pytest.mark.parametrize("failure", ['{"error": "the service does not answer"}', RemoteError("ssh has timed out")])

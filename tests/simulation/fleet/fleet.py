@@ -17,6 +17,8 @@ from functools import partial
 from itertools import permutations
 from typing import Any
 
+from msgspec.structs import replace
+
 from deploy.control.fleet.admission import join
 from deploy.control.fleet.commands import DRAIN, STATUS, TOKEN, FleetStatus, ask
 from deploy.control.fleet.identity import found, read_host
@@ -29,7 +31,7 @@ from journal.errors import BorealError
 from tests.simulation.fleet import programs
 from tests.simulation.fleet.system.boreal import BUCKET_ADDRESS, KMS_ADDRESS, scratch
 from tests.simulation.fleet.system.kernel import Computer, Process, kernel
-from tests.simulation.fleet.system.network import network
+from tests.simulation.fleet.system.network import HOSTS_DOMAIN, network
 from tests.simulation.fleet.trace import trace
 
 EAST, OHIO, WEST = REGIONS = "us-east-1", "us-east-2", "us-west-2"
@@ -182,6 +184,7 @@ class Fleet:
 
     Args:
         has_dns: Whether URLs name endpoints, as those of `boreal fleet deploy` do, or addresses and ROLE.ID.
+        has_host_names: Whether each `fleet_host` is a DNS name.
         settings: Those of `boreal serve`.
 
     Attributes:
@@ -196,27 +199,30 @@ class Fleet:
         wan_seconds: Sequence[float] = WAN_SECONDS,
         jitter_seconds: float = 0.001,
         has_dns: bool = True,
+        has_host_names: bool = False,
         **settings: Any,
     ) -> None:
         self.hosts: list[Host] = []
         self.retired: list[Host] = []
         self.release = "first"
+        self._has_host_names = has_host_names
         self._settings = {"domain": DOMAIN, **settings} if has_dns else settings
         pairs = [frozenset(each) for each in ((EAST, OHIO), (EAST, WEST), (OHIO, WEST))]
         self._wan_seconds, self._jitter_seconds = dict(zip(pairs, wan_seconds, strict=True)), jitter_seconds
 
         self.operator = kernel.current.process.computer
-        self.bucket = self._add_computer("bucket", BUCKET_ADDRESS, "")
-        self.kms = self._add_computer("kms", KMS_ADDRESS, "")
+        self.bucket = self.add_computer("bucket", BUCKET_ADDRESS, "")
+        self.kms = self.add_computer("kms", KMS_ADDRESS, "")
         self.offices = {
-            region: self._add_computer(f"office{number}", f"10.8.0.{number}", region)
+            region: self.add_computer(f"office{number}", f"10.8.0.{number}", region)
             for number, region in enumerate(dict.fromkeys(regions), 1)
         }
         for region in regions:
             self.add_host(region)
         self.settle()
 
-    def _add_computer(self, name: str, address: str, region: str) -> Computer:
+    def add_computer(self, name: str, address: str, region: str) -> Computer:
+        """Connect a new computer to the network."""
         computer = network.computers[address] = Computer(name, address, region)
         for other in network.computers.values():
             if (seconds := self._wan_seconds.get(frozenset((region, other.region)))) is not None:
@@ -224,22 +230,31 @@ class Fleet:
                     link.seconds, link.jitter_seconds = seconds / 2, self._jitter_seconds
         return computer
 
-    def add_host(self, region: str) -> Host:
+    def add_host(self, region: str, address: str = "") -> Host:
         """Start a new host in a zone of its own. It joins in the background."""
         number = len(self.hosts) + len(self.retired) + 1
-        computer = self._add_computer(f"host{number}", f"10.0.0.{number}", region)
+        computer = self.add_computer(f"host{number}", address or f"10.0.0.{number}", region)
         settings = ServiceSettings(
             data_directory=str(scratch[0] / computer.name / "service"),
             region=region,
             pg_host="0.0.0.0",
-            fleet_host=computer.address,
-            fleet_seeds=tuple(f"{each.address}:7400" for each in (*self.computers(self.hosts[:3]), computer)),
+            fleet_host=self._fleet_host(computer),
+            fleet_seeds=tuple(f"{self._fleet_host(each)}:7400" for each in (*self.computers(self.hosts[:3]), computer)),
             **self._settings,
         )
         self.hosts.append(host := Host(self, computer, settings))
         self._publish_addresses()
         host.start()
         return host
+
+    def _fleet_host(self, computer: Computer) -> str:
+        return computer.name + HOSTS_DOMAIN if self._has_host_names else computer.address
+
+    def readdress(self, host: Host, address: str) -> None:
+        """Give a host another IP address, also in DNS and in its settings. Its service is not restarted."""
+        network.readdress(host.computer, address)
+        host.settings = replace(host.settings, fleet_host=self._fleet_host(host.computer))
+        self._publish_addresses()
 
     def retire(self, host: Host) -> None:
         """Take a host that has stopped out of DNS, and erase its disk."""
@@ -249,6 +264,7 @@ class Fleet:
         shutil.rmtree(host.directory, ignore_errors=True)
 
     def _publish_addresses(self) -> None:
+        network.names |= {each.computer.name + HOSTS_DOMAIN: [each.computer.address] for each in self.hosts}
         for region in self.offices:
             network.names[f"*.dsql.{region}.{DOMAIN}"] = [each.computer.address for each in self.hosts_in(region)]
 

@@ -31,6 +31,7 @@ GIVE_UP_SECONDS = 925.0
 CONNECT_SECONDS_MAX = 127.0
 KEEPALIVE_CHECK_SECONDS = 0.25
 LOOPBACK = "127.0.0.1"
+HOSTS_DOMAIN = ".internal"
 _TLS_HANDSHAKE = (0x14, 0x16)
 
 Address = tuple[str, int] | str
@@ -313,14 +314,18 @@ class Network:
     Attributes:
         computers: By address.
         names: The addresses of each name in DNS. A name that begins with `*.` is a wildcard.
+        local_names: The names that a computer has in its /etc/hosts.
+        lookup_seconds: How long it takes to look up the name of a host, which ends in `HOSTS_DOMAIN`.
     """
 
     def __init__(self) -> None:
         self.computers: dict[str, Computer] = {}
         self.names: dict[str, list[str]] = {"localhost": [LOOPBACK]}
+        self.local_names: dict[Computer, dict[str, list[str]]] = {}
+        self.lookup_seconds = 0.0
         self.connected: dict[Endpoint, None] = {}
         self._links: dict[tuple[Computer, Computer], Link] = {}
-        self._listeners: dict[tuple[Computer, int | str], Endpoint] = {}
+        self._listeners: dict[tuple[Computer, int | str, str], Endpoint] = {}
         self._ports = count(32768)
         kernel.call_at(0.0, self._check_keepalives)
 
@@ -334,9 +339,27 @@ class Network:
         """Return the addresses of a name or an address. Raise gaierror if there are none."""
         if name.replace(".", "").isdecimal():
             return [name]
+        if self.local_names and (found := self.local_names.get(kernel.current.process.computer, {}).get(name)):
+            return found
+        if self.lookup_seconds and name.endswith(HOSTS_DOMAIN):
+            kernel.sleep(self.lookup_seconds)
         if found := self.names.get(name) or self.names.get(f"*.{name.partition('.')[2]}"):
             return found
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
+
+    def readdress(self, computer: Computer, address: str) -> None:
+        """Give a computer another address. Its open connections fall silent, and its listeners keep their addresses."""
+        if self.computers[computer.address] is computer:
+            self.computers[computer.address] = vacancy = Computer("vacancy", computer.address, "")
+            vacancy.is_powered = False
+        computer.address, self.computers[address] = address, computer
+
+        # Connections keep the links that they have, and new ones get new links.
+        for ends, link in list(self._links.items()):
+            if computer in ends and link.source is not link.target:
+                self._links[ends] = successor = Link(*ends)
+                successor.seconds, successor.jitter_seconds = link.seconds, link.jitter_seconds
+                link.cut_count += 1
 
     def free_port(self) -> int:
         """Return a port that has not been used yet."""
@@ -344,7 +367,7 @@ class Network:
 
     def listen(self, endpoint: Endpoint) -> None:
         """Accept connections at an endpoint's address. Raise OSError if it is in use."""
-        key = endpoint.computer, _port_or_path(endpoint.address)
+        key = _listener_key(endpoint.computer, endpoint.address)
         if endpoint.backlog is None:
             if key in self._listeners and endpoint.family != socket.AF_UNIX:
                 raise OSError(errno.EADDRINUSE, "Address already in use")
@@ -352,7 +375,7 @@ class Network:
 
     def forget_listener(self, endpoint: Endpoint) -> None:
         """Refuse further connections."""
-        key = endpoint.computer, _port_or_path(endpoint.address)
+        key = _listener_key(endpoint.computer, endpoint.address)
         if self._listeners.get(key) is endpoint:
             del self._listeners[key]
 
@@ -389,7 +412,9 @@ class Network:
 
     def _enqueue(self, endpoint: Endpoint, target: Computer, address: Address) -> Endpoint | None:
         """Put a new connection into the backlog of the listener at an address, and return that listener."""
-        listener = self._listeners.get((target, _port_or_path(address)))
+        _, place, own_address = _listener_key(target, address)
+        listener = self._listeners.get((target, place, own_address or target.address))
+        listener = listener or self._listeners.get((target, place, ""))
         if listener is not None:
             assert listener.backlog is not None
             accepted = Endpoint(target, endpoint.family)
@@ -406,8 +431,11 @@ class Network:
         kernel.call_at(kernel.now + KEEPALIVE_CHECK_SECONDS, self._check_keepalives)
 
 
-def _port_or_path(address: Address) -> int | str:
-    return address if isinstance(address, str) else address[1]
+def _listener_key(computer: Computer, address: Address) -> tuple[Computer, int | str, str]:
+    """Return the computer, the port or path, and the IP address unless that is one which every computer has."""
+    if isinstance(address, str):
+        return computer, address, ""
+    return computer, address[1], "" if address[0] in ("0.0.0.0", LOOPBACK) else address[0]
 
 
 network = Network()

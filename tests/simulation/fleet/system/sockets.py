@@ -194,6 +194,9 @@ class Socket:
 
     def shutdown(self, how: int) -> None:
         file_of(self._number)
+        if self.endpoint.backlog is not None:  # As in Linux, this frees the port.
+            network.forget_listener(self.endpoint)
+            return
         self.getpeername()
         if how != socket.SHUT_RD:
             self.endpoint.end_output()
