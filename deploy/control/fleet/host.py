@@ -21,9 +21,9 @@ from deploy.control.fleet.comparison import Comparison, is_ready
 from deploy.control.fleet.context import HostContext
 from deploy.control.fleet.control import Control
 from deploy.control.fleet.diagnostics import Diagnostics
+from deploy.control.fleet.dns_cache import DnsCache
 from deploy.control.fleet.growth import Growth
 from deploy.control.fleet.host_keys import JOIN, LINK, PROXY
-from deploy.control.fleet.host_names import HostNames
 from deploy.control.fleet.identity import check_host_key, own_host
 from deploy.control.fleet.links import Links, Presence, Unavailable, known_addresses, shared_settings
 from deploy.control.fleet.loads import Loads
@@ -116,14 +116,14 @@ class FleetHost:
         self._tasks = tasks
         self._faults = Faults(Path(settings.faults_file), ()) if settings.faults_file else None
         network, host_clock = _surroundings(self._faults)
-        names = self._names = HostNames(network)
+        dns = self._dns = DnsCache(network)
         presence = Presence(own.name, (own.address, own.port), shared_settings(settings), state.version)
-        links = self._links = Links(presence, trust.contexts, tasks, names, trust.refusal, state.hosts)
+        links = self._links = Links(presence, trust.contexts, tasks, dns, trust.refusal, state.hosts)
         links.announce(cores=machine.cores(), moved_at=own.moved_at)
         self.clock = FleetClock(settings.directory, host_clock, state, links, tasks)
         control = self._control = Control(state, links, tasks, store.directory(SYSTEM) / DATA_NAME, store.accounts)
         loads = self._loads = Loads(links, tasks, supervisor)
-        routes = self._routes = Routes(state, links, names, tasks, supervisor)
+        routes = self._routes = Routes(state, links, dns, tasks, supervisor)
         context = HostContext(settings, state, control, links, routes, loads, tasks, store, supervisor)
 
         # Quotas and the bill.
@@ -198,7 +198,7 @@ class FleetHost:
             self._tasks.spawn(self._faults.run())
         self._tasks.start()
         self._comparison.start()
-        self._tasks.spawn(self._port.listen(sockets, self._own, self._names))
+        self._tasks.spawn(self._port.listen(sockets, self._own, self._dns))
 
         # The presence changes with each commit, and with each demand.
         self._links.on_change.append(self._tasks.stay_active)
@@ -273,7 +273,7 @@ class FleetHost:
         """End all connections and background work."""
         await self._links.endpoint.close()
         await self._tasks.close()
-        self._names.close()
+        self._dns.close()
         self._state.close()
 
     def _connect(self) -> None:

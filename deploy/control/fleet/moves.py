@@ -22,8 +22,8 @@ from msgspec.structs import replace
 
 from deploy.control import machine
 from deploy.control.fleet.context import HostContext
+from deploy.control.fleet.dns_cache import DnsCache, is_name
 from deploy.control.fleet.host_keys import FILE_NAME as KEY_FILE_NAME
-from deploy.control.fleet.host_names import HostNames, is_name
 from deploy.control.fleet.identity import HOST_FILE_NAME, read_host
 from deploy.control.fleet.links import Address, Unavailable, call_on, known_addresses, open_endpoint, peer_at
 from deploy.control.fleet.state import ADMISSIONS, Admission, Host, State
@@ -162,14 +162,14 @@ async def _listen(
 ) -> Endpoint:
     """Return an endpoint that only answers other hosts that are moving, so that all hosts can move together."""
     trust, environment = Trust(settings.directory, state), machine.environment()
-    names = closing.enter_context(contextlib.closing(HostNames(environment.network)))
-    endpoint = open_endpoint(trust.contexts, names)
+    dns = closing.enter_context(contextlib.closing(DnsCache(environment.network)))
+    endpoint = open_endpoint(trust.contexts, dns)
     closing.push_async_callback(endpoint.close)
     endpoint.serve(_SIGHTING, lambda _, request, reply: reply(("", witness.answer(*request, {}))))
 
     tls, handler = trust.guard(endpoint.admit)
     try:
-        closing.callback((await names.listen(handler, settings.fleet_host, settings.fleet_port, tls)).close)
+        closing.callback((await dns.listen(handler, settings.fleet_host, settings.fleet_port, tls)).close)
     except (OSError, UnicodeError) as error:
         raise ConfigError(f"fleet_port {settings.fleet_port} on {settings.fleet_host}: {error}") from error
     return endpoint

@@ -15,8 +15,8 @@ from collections.abc import Callable, Mapping, Sequence
 
 from deploy.control import machine
 from deploy.control.fleet.context import HostContext
+from deploy.control.fleet.dns_cache import FRESH_SECONDS, DnsCache, is_name
 from deploy.control.fleet.host_keys import LINK
-from deploy.control.fleet.host_names import FRESH_SECONDS, HostNames, is_name
 from deploy.control.fleet.proxy import STALLED_MAX, copy_bytes
 from deploy.control.fleet.state import Host
 from deploy.control.service.router import ClientConnection, server_name
@@ -64,7 +64,7 @@ class FleetPort:
         self._loop = asyncio.get_running_loop()
         self._pending = PendingConnections(PENDING_MAX, PENDING_PER_ADDRESS_MAX, PENDING_SECONDS_MAX)
 
-    async def listen(self, sockets: Sequence[machine.Socket], own: Host, names: HostNames) -> None:
+    async def listen(self, sockets: Sequence[machine.Socket], own: Host, dns: DnsCache) -> None:
         """Serve the caller's sockets, and the addresses that this host's name gets later, until canceled."""
         for each in sockets:
             self._tasks.spawn(self.accept(each))
@@ -73,7 +73,7 @@ class FleetPort:
         logged = ""
 
         while is_name(own.address):
-            wanted = set(names.addresses_of(own.address)) - first
+            wanted = set(dns.addresses_of(own.address)) - first
             for address in later.keys() - wanted:
                 later.pop(address).cancel()
             for address in wanted - later.keys():

@@ -22,7 +22,7 @@ from functools import partial
 from statistics import median
 
 from deploy.control import machine
-from deploy.control.fleet.host_names import HostNames
+from deploy.control.fleet.dns_cache import DnsCache
 from deploy.control.fleet.links import PING, REDIAL_SECONDS, Address, Links, Unavailable, peer_at
 from deploy.control.fleet.state import Host, State
 from deploy.control.fleet.tasks import Tasks
@@ -99,11 +99,11 @@ class Routes:
         late: The hosts that have not answered for `LATE_TICKS`, directly or through another.
     """
 
-    def __init__(self, state: State, links: Links, names: HostNames, tasks: Tasks, supervisor: Supervisor) -> None:
+    def __init__(self, state: State, links: Links, dns: DnsCache, tasks: Tasks, supervisor: Supervisor) -> None:
         self.late: set[str] = set()
         self._state = state
         self._links = links
-        self._names = names
+        self._dns = dns
         self._tasks = tasks
         self._supervisor = supervisor
         self._paths: dict[str, _Path] = {}
@@ -140,7 +140,7 @@ class Routes:
     def _address_of(self, host: Host) -> Address:
         """Return a host's present IP address and port, or its name while DNS has never answered."""
         host = self._links.locate(host)
-        return next(iter(self._names.addresses_of(host.address)), host.address), host.port
+        return next(iter(self._dns.addresses_of(host.address)), host.address), host.port
 
     # ── the direct link ────────────────────────────────────────────────────────────────────────────────────────────
 

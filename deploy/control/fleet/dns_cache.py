@@ -50,7 +50,7 @@ def is_name(host: str) -> bool:
     return True
 
 
-class HostNames:
+class DnsCache:
     """Implements `journal.environment.Network` on another network, which gets only IP addresses to connect to."""
 
     def __init__(self, network: Network) -> None:
