@@ -59,6 +59,8 @@ class Inventory(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         }
         for key in derived.keys() & (given := self.settings | host.settings):
             raise ConfigError(f"{key} is derived from the inventory and cannot be set")
+        if "host_name" in given:
+            raise ConfigError("host_name cannot be set, because each host has its name in the inventory")
         if "profile" in host.settings:
             raise ConfigError("profile must be the same on all hosts: move it to [settings]")
         return derived | dict.fromkeys(("pg_host", "api_host"), "::" if ":" in host.address else "0.0.0.0") | given

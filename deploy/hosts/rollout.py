@@ -18,9 +18,10 @@ from pathlib import Path
 
 import msgspec
 
+from deploy.control.fleet.absence import DOWN, absence_obstacle
 from deploy.control.fleet.commands import FleetStatus, HostStatus
 from deploy.control.service.client import HostAddress, hosts_variables
-from deploy.control.service.settings import FLEET_KEY_NAME, ServiceSettings
+from deploy.control.service.settings import FLEET_KEY_NAME, HOST_NAME_FILE_NAME, ServiceSettings
 from deploy.hosts.checks import Facts, Finding, check_host, fetch_facts
 from deploy.hosts.inventory import CONFIGURATION, DIRECTORY, Inventory
 from deploy.hosts.package import ABOUT, CURRENT, RELEASES, Package, describe, prune_script, unpack_script
@@ -169,7 +170,10 @@ class Rollout(Remotes):
 
         self._found_or_continue(first)
         self._start_and_restart(first)
-        self._report(self._wait(first, lambda status: status.problems))
+        self.each(lambda remote: self._write_name(remote.name))
+
+        # The problems that a dead host causes last until the operator drains it, or brings it back.
+        self._report(self._wait(first, lambda status: [] if self._has_dead_host(status) else status.problems))
         self._publish(first)
 
     def _found_or_continue(self, first: str) -> None:
@@ -217,29 +221,38 @@ class Rollout(Remotes):
             return True
         return False
 
+    def _has_dead_host(self, status: FleetStatus) -> bool:
+        down = [each.host for each in status.hosts if each.state in DOWN and not each.host.is_draining]
+        return any((each.address, each.port) not in self._addresses.values() for each in down)
+
     def _report(self, status: FleetStatus) -> None:
         """Print the hosts' warnings, and what is left for the operator to do."""
         for each in status.hosts:
             for warning in each.warnings:
-                self._say(f"warning: {each.host.address}: {warning}")
+                self._say(f"warning: {each.shown_name}: {warning}")
             if (each.host.address, each.host.port) not in self._addresses.values():
-                drain = f"boreal fleet drain {each.host.name} --data {DIRECTORY}"
-                self._say(f"note: {each.host.address} is not in the inventory; to retire it, run `{drain}` on a host")
+                drain = f"boreal fleet drain {each.shown_name}"
+                self._say(
+                    f"note: {each.shown_name} ({each.host.address}) is not in the inventory; `{drain}` retires it"
+                )
+        for problem in status.problems:
+            self._say(f"warning: {problem}")
         if len(set(self._releases.values())) > 1:
             self._say("note: the hosts have different releases; run `boreal fleet upgrade`")
 
-    def status(self, *names: str) -> FleetStatus:
-        """Return the fleet's status from the first of these hosts that answers."""
-        reasons = []
-        for name in names:
-            try:
-                answer = self.remotes[name].run(f"boreal fleet status --json --data {DIRECTORY} || [ $? = 1 ]")
-                return msgspec.json.decode(answer, type=FleetStatus)
-            except RemoteError as error:
-                reasons.append(str(error))
-            except msgspec.MsgspecError:
-                reasons.append(f"{name}: {answer.strip()}")
-        raise RemoteError("\n".join(reasons))
+    def status(self, name: str) -> FleetStatus:
+        """Return the fleet's status as a host sees it, with the inventory's names also if that runs release 0.2.0."""
+        answer = self.remotes[name].run(f"boreal fleet status --json --data {DIRECTORY} || [ $? = 1 ]")
+        try:
+            status = msgspec.json.decode(answer, type=FleetStatus)
+        except msgspec.MsgspecError:
+            raise RemoteError(f"{name}: {answer.strip()}") from None
+
+        names = {address: name for name, address in self._addresses.items()}
+        for each in [each for each in status.hosts if each.shown_name == each.host.name]:
+            each.label = names.get((each.host.address, each.host.port), "")
+            status.problems = [text.replace(each.host.name, each.shown_name) for text in status.problems]
+        return status
 
     def _conflicts(self, name: str) -> Iterator[str]:
         """Yield the reasons why a host cannot be part of this fleet."""
@@ -290,9 +303,15 @@ class Rollout(Remotes):
         facts = self.facts[name]
 
         def obstacles(status: FleetStatus) -> list[str]:
-            # An interrupted run may have left this host as the fleet's only problem.
-            down = [(each.host.address, each.host.port) for each in status.hosts if not _is_up(each)]
-            return [] if facts.files[UNFINISHED_FILE] and down == [self._addresses[name]] else status.problems
+            own = [each for each in status.hosts if (each.host.address, each.host.port) == self._addresses[name]]
+            needs = list(filter(None, [absence_obstacle(status, each.host.name) for each in own]))
+            if needs or facts.release == self._releases[name]:
+                return needs
+
+            # No cluster may skip a release. With a host down the status is never clean, so only that is checked.
+            releases = {each.release for each in status.placements} | {each.host.release for each in status.hosts}
+            is_next = releases <= {"", facts.release, self._releases[name]}
+            return [] if is_next and not all(map(_is_up, status.hosts)) else status.problems
 
         self._wait(name, obstacles)
         try:
@@ -337,7 +356,13 @@ class Rollout(Remotes):
         """Put a release and a configuration in place, and stop the service."""
         self.remotes[name].run(f"echo {release} > {UNFINISHED_FILE}; {RELEASES}/{release}/bin/activate")
         self._write(name, text)
+        self._write_name(name)
         self.remotes[name].run(f"systemctl stop {UNIT}")
+
+    def _write_name(self, name: str) -> None:
+        """Give a host its name from the inventory. A running service notices that within a second."""
+        write = _replace_script(f"{DIRECTORY}/{HOST_NAME_FILE_NAME}", name)
+        self.remotes[name].run(f"{_AS_SERVICE} sh -ec {shlex.quote(write)}", name.encode())
 
     def _write(self, name: str, text: str) -> None:
         create = f"install -m 0640 -g boreal /dev/null {CONFIGURATION}.tmp"
@@ -352,13 +377,14 @@ class Rollout(Remotes):
         for erased in [self._present(each) for each in self.facts if each not in self._joined]:
             taken.add((str(erased.get("fleet_host")), int(str(erased.get("fleet_port", ServiceSettings().fleet_port)))))
 
-        for host in [each.host for each in hosts if each.state == "silent" and not each.host.is_draining]:
-            drain = f"boreal fleet drain {shlex.quote(host.name)}"
-            if (host.address, host.port) in taken:
-                self.remotes[name].run(f"{drain} --data {DIRECTORY}")
-                self._say(f"{host.address} has lost its disk, so the fleet rebuilds its members")
-            elif (host.address, host.port) not in self._addresses.values():
-                self._say(f"note: {host.address} is silent, and not in the inventory; if it is lost, run `{drain}`")
+        for each in [each for each in hosts if each.state == "silent" and not each.host.is_draining]:
+            address, shown = (each.host.address, each.host.port), each.shown_name
+            if address in taken:
+                self.remotes[name].run(f"boreal fleet drain {shlex.quote(each.host.name)} --data {DIRECTORY}")
+                self._say(f"{shown} has lost its disk, so the fleet rebuilds its members")
+            elif address not in self._addresses.values():
+                advice = f"if it is lost, run `boreal fleet drain {shown}`"
+                self._say(f"note: {shown} is silent, and not in the inventory; {advice}")
 
     def _wait(self, name: str, obstacles: Callable[[FleetStatus], list[str]]) -> FleetStatus:
         """Poll a host until its status shows no obstacles. Raise RolloutError if they stop changing."""

@@ -62,6 +62,12 @@ def exports(variables: Mapping[str, str]) -> str:
     return "".join(f"export {name}={shlex.quote(value)}\n" for name, value in variables.items())
 
 
+def read_exports(file: Path) -> dict[str, str]:
+    """Return the variables in a file that has the text of `exports`. Raise OSError or ValueError."""
+    words = shlex.split(file.read_text("utf-8", "surrogateescape"), comments=True)
+    return dict(word.split("=", 1) for word in words if "=" in word)
+
+
 def publish(variables: Mapping[str, str], directory: Path, *, shows_secret: bool) -> str:
     """Write the variables to `FILE_NAME` in a directory, with mode 0600, and return them as a start-up message.
 

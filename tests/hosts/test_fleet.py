@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+import re
 import shlex
 import socket
 import subprocess
@@ -211,7 +212,7 @@ def test_the_first_host_is_wiped_and_a_backup_is_restored(operator: Operator) ->
     run(operator.routes(cluster)[0], "CREATE TABLE t AS SELECT 7")
     first.remove()
     first.boot(operator.machines.base)
-    assert "10.0.1.1 has lost its disk" in operator.deploy()
+    assert re.search(r"east1\S* has lost its disk", operator.deploy())
     assert len(operator.status().hosts) == 6
     assert run(operator.routes(cluster)[0], "TABLE t") == [(7,)]
     data = f"{DIRECTORY}/clusters/{cluster['identifier']}/data"

@@ -193,7 +193,7 @@ def blamed_regions(status: FleetStatus) -> set[str]:
     return {
         each.host.region
         for each in status.hosts
-        if each.state in ("silent", "lost", "slow", "behind") or each.host.name in text or each.host.region in text
+        if each.state in ("silent", "lost", "slow", "behind") or each.shown_name in text or each.host.region in text
     }
 
 

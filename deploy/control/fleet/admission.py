@@ -7,12 +7,13 @@ import contextlib
 import logging
 import re
 import ssl
+from collections.abc import Callable
 
 import msgspec
 from msgspec.structs import replace
 
 from deploy.control.fleet import first_host, origins
-from deploy.control.fleet.commands import CONFIRM, REMOVE
+from deploy.control.fleet.commands import CONFIRM, FORCE_REMOVE
 from deploy.control.fleet.context import HostContext
 from deploy.control.fleet.host_keys import JOIN, HostKey, fingerprint, name_in, peer_certificate
 from deploy.control.fleet.identity import own_host
@@ -137,10 +138,11 @@ class HostAdmission:
         self._control = context.control
         self._state = context.state
         self._links = context.links
+        self._names = context.names
         self._trust = trust
         self.tokens = JoinTokens(context.settings, context.state, context.links, trust)
         context.links.serve(CONFIRM, self._confirm)
-        context.links.serve(REMOVE, self._remove)
+        context.links.serve(FORCE_REMOVE, self.remove)
 
     async def commit(self, changes: Changes) -> None:
         """Commit a host's own changes like `Control.commit`. A drained host that they forget loses its admission."""
@@ -162,7 +164,8 @@ class HostAdmission:
         # The audit log records only what has been committed.
         await self._control.commit(changes)
         for name, action in actions.items():
-            await asyncio.to_thread(record_action, self._directory, action, {"host": name}, actor=f"host/{own}")
+            details, actor = {"host": self._names.of(name)}, f"host/{self._names.of(own)}"
+            await asyncio.to_thread(record_action, self._directory, action, details, actor=actor)
 
     def warnings(self) -> list[str]:
         """Return a sentence for each host that has access without being in use, and for each doubted origin."""
@@ -231,29 +234,30 @@ class HostAdmission:
 
     async def _confirm(self, names: list[str]) -> bool:
         async def work() -> None:
-            for name in set(names).difference(origins.doubted(self._state)):
+            doubted = {shown: each for each in origins.doubted(self._state) for shown in (each, self._names.of(each))}
+            for name in set(names).difference(doubted):
                 raise Unavailable(f"{name} is not a host or role that needs a confirmation")
-            await self._control.commit({(ORIGINS.name, name): None for name in names})
+            await self._control.commit({(ORIGINS.name, doubted[name]): None for name in names})
 
         await self._control.transact(work)
         await asyncio.to_thread(record_action, self._directory, "ConfirmOrigins", {"names": " ".join(names)})
         return True
 
-    async def _remove(self, wanted: str) -> list[str]:
+    async def remove(self, wanted: str, obstacle: Callable[[str], str] = lambda _: "") -> list[str]:
+        """Serve `REMOVE`, unless `obstacle` gives a reason for the host's ID. Raise Unavailable."""
         state = self._state
 
         async def work() -> str:
-            addresses = {name: state.read(ADMISSIONS)[name].address for name in absent(state)}
-            addresses |= {name: f"{host.address}:{host.port}" for name, host in state.hosts.items()}
-            found = [name for name, address in addresses.items() if wanted in (name, address)]
-            if len(found) != 1:
-                raise Unavailable(f"the fleet has {len(found) or 'no'} hosts that match {wanted}")
+            found = self._names.find_id(wanted, [*state.hosts, *absent(state)])
+
             # The open connections of its nodes would remain, and no order would reach a leader among them.
-            if any(found[0] in {each.name, *each.hears} for each in self._links.present.values()):
+            if any(found in {each.name, *each.hears} for each in self._links.present.values()):
                 raise Unavailable(f"host {wanted} is running: stop it first, or cut it off from the network")
-            await self._control.commit(removal(state, found[0]) | self._draining(found[0], True))
-            return found[0]
+            if reason := obstacle(found):
+                raise Unavailable(f"{reason}: bring a host back first, or add --force to give that cluster up")
+            await self._control.commit(removal(state, found) | self._draining(found, True))
+            return found
 
         name = await self._control.transact(work)
-        await asyncio.to_thread(record_action, self._directory, "RemoveHost", {"host": name})
-        return [each for each in await self._control.spread() if each != name]
+        await asyncio.to_thread(record_action, self._directory, "RemoveHost", {"host": self._names.of(name)})
+        return self._names.of_all(each for each in await self._control.spread() if each != name)

@@ -67,18 +67,39 @@ def grants(kind: Kind[Body, Result]) -> Kind[Body, Result]:
 
 
 class HostStatus(msgspec.Struct):
-    """A host, as the majority sees it. docs/guides/monitor.md explains the states."""
+    """A host, as the majority sees it. docs/guides/monitor.md explains the states.
+
+    Attributes:
+        scrub: By the identifier of each node that has files.
+        label: The operator's name for it (`HostLabels.of`). Release 0.2.0 sends none.
+        failing: The placements whose members on it do not work.
+        started_at: The Unix time at which its service has started, or 0 if that is unknown.
+    """
 
     host: Host
     state: Literal["up", "starting", "behind", "slow", "full", "stopping", "silent", "lost", "unknown"]
     node_count: int
     warnings: list[str] = []
     scrub: dict[str, ScrubNote] = {}
-    """By the identifier of each node that has files."""
+    label: str = ""
+    failing: list[str] = []
+    started_at: float = 0.0
+
+    @property
+    def shown_name(self) -> str:
+        """Return what an operator calls the host."""
+        return self.label or self.host.name
 
 
 class FleetStatus(msgspec.Struct):
-    """The hosts, all placements including the system cluster's, and one sentence for each problem."""
+    """The hosts, all placements including the system cluster's, and one sentence for each problem.
+
+    Attributes:
+        backup_bytes: The size of the backups in the answering host's target, by account.
+        excused: The placements that take no clients, or do not work because of their tenants.
+        exposed: The placements of which some range is not in two zones.
+        cluster_names: The names of the clusters that have one, by placement.
+    """
 
     hosts: list[HostStatus]
     placements: list[Placement]
@@ -86,7 +107,9 @@ class FleetStatus(msgspec.Struct):
     problems: list[str]
     warnings: list[str] = []
     backup_bytes: dict[str, int] = {}
-    """The size of the backups in the answering host's target, by account."""
+    excused: set[str] = set()
+    exposed: set[str] = set()
+    cluster_names: dict[str, str] = {}
 
 
 class JoinToken(msgspec.Struct):
@@ -124,8 +147,12 @@ class BundlePart(msgspec.Struct):
 ClusterAction = Literal["SuspendCluster", "ResumeCluster", "UnlockCluster", "DeleteCluster"]
 
 STATUS = reads(Kind[bool, FleetStatus]("status"))
+FIND_HOST = reads(Kind[str, str]("find host"))
+"""Returns the ID of the host that an operator means."""
+RESTART = changes(Kind[bool, bool]("restart"))
+"""Restarts the service of the host that carries it out, unless there is an `absence_obstacle`."""
 DRAIN = changes(Kind[tuple[str, bool], bool]("drain"))
-"""Starts or stops moving all nodes off the host with this name or ADDRESS:PORT."""
+"""Starts or stops moving all nodes off the host that the operator names."""
 TOKEN = grants(Kind[bool, str]("token"))
 LIST_TOKENS = reads(Kind[bool, tuple[list[JoinToken], list[str]]]("list tokens"))
 """Returns the valid tokens of the fleet, and the hosts that have not reported theirs."""
@@ -134,6 +161,8 @@ CONFIRM = grants(Kind[list[str], bool]("confirm"))
 """Declares that the hosts and roles with these names and key IDs are the operator's own (`origins`)."""
 REMOVE = changes(Kind[str, list[str]]("remove"))
 """Ends the admission of a host, and returns the hosts that do not know that yet."""
+FORCE_REMOVE = changes(Kind[str, list[str]]("force remove"))
+"""Does the same although there is an `absence_obstacle`."""
 ROTATE = changes(Kind[bool, bool]("rotate"))
 """Starts a rotation of the fleet's key or, with True, ends its overlap."""
 ROTATION_STAGE = reads(Kind[bool, tuple[str, list[str]]]("rotation stage"))
@@ -145,7 +174,7 @@ SET_PRICES = changes(Kind[Prices, bool]("set prices"))
 """Replaces the price list, from the present month on."""
 CHANGE_CLUSTER = changes(Kind[tuple[ClusterAction, str], str]("change cluster"))
 """Changes any account's cluster with this ID, whatever its policy, and returns the account."""
-LIST_HOSTS = reads(Kind[bool, list[Host]]("list hosts"))
+LIST_HOSTS = reads(Kind[bool, dict[str, str]]("list hosts"))
 """Answers from the host's own copy of the state, so it does not wait for a quorum as `STATUS` does."""
 LOG = reads(Kind[LogQuery, list[Entry]]("log"))
 BUNDLE = reads(Kind[list[str], list[BundlePart]]("bundle"))

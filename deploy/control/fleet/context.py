@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from deploy.control.fleet.control import Control
+from deploy.control.fleet.host_labels import HostLabels
 from deploy.control.fleet.links import Links
 from deploy.control.fleet.loads import Loads
 from deploy.control.fleet.routes import Routes
@@ -38,3 +39,8 @@ class HostContext:
     tasks: Tasks
     store: ClusterStore
     supervisor: Supervisor
+
+    @property
+    def names(self) -> HostLabels:
+        """Return the operator's names of the hosts."""
+        return HostLabels(self.state)

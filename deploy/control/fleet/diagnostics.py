@@ -47,7 +47,7 @@ class Diagnostics:
     def __init__(self, context: HostContext) -> None:
         self._context = context
         self._threads = machine.thread_pool(THREADS_MAX)
-        context.links.serve(LIST_HOSTS, lambda _: asyncio.sleep(0, list(context.state.hosts.values())))
+        context.links.serve(LIST_HOSTS, lambda _: asyncio.sleep(0, context.names.by_id()))
         context.links.serve(LOG, self._log)
         context.links.serve(BUNDLE, self._bundle)
 

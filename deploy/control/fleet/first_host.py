@@ -18,6 +18,7 @@ import msgspec
 
 from deploy.control.fleet import state as control_state
 from deploy.control.fleet.control import Control
+from deploy.control.fleet.host_labels import NAMES
 from deploy.control.fleet.identity import HOST_FILE_NAME, found, read_host
 from deploy.control.fleet.origins import ORIGINS
 from deploy.control.fleet.state import ADMISSIONS, ROTATION_KEY, State
@@ -31,7 +32,17 @@ logger = logging.getLogger(__name__)
 
 EARLIER_RECORDS_NAME = "records.db"
 """The records of a service of 0.2.0 without a fleet, or the state of the fleet of one that this host has left."""
-_OF_ONE_FLEET = {"digest", "host", "cluster", "placement", "key", ADMISSIONS.name, ORIGINS.name, ROTATION_KEY[0]}
+_OF_ONE_FLEET = {
+    "digest",
+    "host",
+    "cluster",
+    "placement",
+    "key",
+    ADMISSIONS.name,
+    ORIGINS.name,
+    ROTATION_KEY[0],
+    NAMES.name,
+}
 """The tables that no other fleet takes from there. Clusters and access keys also have files of their own."""
 
 

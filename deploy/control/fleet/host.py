@@ -12,11 +12,12 @@ from msgspec.structs import replace
 
 from deploy.control import machine
 from deploy.control.fleet import first_host, moves, ranged_clones, restoration
+from deploy.control.fleet.absence import absence_obstacle
 from deploy.control.fleet.account_requests import AccountRequests
 from deploy.control.fleet.admission import HostAdmission, JoinError
 from deploy.control.fleet.audit_replication import AuditReplicator
 from deploy.control.fleet.clocks import FleetClock
-from deploy.control.fleet.commands import DRAIN, PUBLISH, STATUS, FleetStatus
+from deploy.control.fleet.commands import DRAIN, FIND_HOST, PUBLISH, REMOVE, RESTART, STATUS, FleetStatus
 from deploy.control.fleet.comparison import Comparison, is_ready
 from deploy.control.fleet.context import HostContext
 from deploy.control.fleet.control import Control
@@ -86,6 +87,7 @@ class FleetHost:
 
     Attributes:
         on_certificates: Called when the host's certificate needs new regions or CAs.
+        restart_wanted: Set when an operator has asked for a restart, and the fleet can bear it.
     """
 
     def __init__(
@@ -98,6 +100,7 @@ class FleetHost:
         host_count: int = 0,
     ) -> None:
         self.on_certificates: Callable[[], None] = lambda: None
+        self.restart_wanted = asyncio.Event()
         self._certified: object = None
         self._host_count = host_count
         self._started_at = machine.monotonic()
@@ -125,6 +128,9 @@ class FleetHost:
         loads = self._loads = Loads(links, tasks, supervisor)
         routes = self._routes = Routes(state, links, dns, tasks, supervisor)
         context = HostContext(settings, state, control, links, routes, loads, tasks, store, supervisor)
+        self.names = context.names
+        links.describe = self.names.in_text
+        links.announce(started_at=machine.wall_seconds())
 
         # Quotas and the bill.
         self.tables: Tables = control
@@ -206,6 +212,9 @@ class FleetHost:
 
     def _serve_requests(self, links: Links) -> None:
         links.serve(STATUS, self._status)
+        links.serve(FIND_HOST, self._find_host)
+        links.serve(RESTART, self._restart)
+        links.serve(REMOVE, self._remove)
         links.serve(DRAIN, self._drain)
         links.serve(PUBLISH, self._publish_now)
         links.serve(WARNINGS, self._warnings)
@@ -300,7 +309,7 @@ class FleetHost:
         admission, address = self._state.read(ADMISSIONS).get(own.name), f"{own.address}:{own.port}"
         if own.moved_at and admission is not None and admission.address != address:
             changes[ADMISSIONS.name, own.name] = replace(admission, address=address)
-        return changes
+        return changes | self.names.changes(own.name, self._settings)
 
     async def _publish(self) -> bool:
         """Announce this host's condition, and commit its changes. Return whether it had any."""
@@ -328,21 +337,44 @@ class FleetHost:
     async def _publish_now(self, _: bool) -> list[str]:
         await self._publish()
         await self.audit_replication.spread()
-        return await self._control.spread()
+        return self.names.of_all(await self._control.spread())
+
+    async def _find_host(self, wanted: str) -> str:
+        return self.names.find(wanted).name
+
+    async def _remove(self, wanted: str) -> list[str]:
+        status = await self._status(True)
+        return await self._admission.remove(wanted, lambda name: absence_obstacle(status, name, is_final=True))
+
+    async def _restart(self, _: bool) -> bool:
+        status = await self._status(True)
+        if obstacle := absence_obstacle(status, self._own.name):
+            raise Unavailable(obstacle)
+
+        # The others must know immediately, so that none of them accepts a restart that counts on this host.
+        self._links.announce(is_stopping=True)
+        logger.info("restarting at the operator's request")
+        await asyncio.to_thread(record_action, self._settings.directory, "RestartHost", {"host": self._shown_name})
+        self.restart_wanted.set()
+        return True
+
+    @property
+    def _shown_name(self) -> str:
+        return self.names.of(self._own.name)
 
     async def _drain(self, request: tuple[str, bool]) -> bool:
-        name, is_draining = request
+        wanted, is_draining = request
 
-        async def work() -> None:
-            found = [each for each in self._state.hosts.values() if name in (each.name, f"{each.address}:{each.port}")]
-            if len(found) != 1:
-                raise Unavailable(f"the fleet has {len(found) or 'no'} hosts that match {name}")
+        async def work() -> str:
+            host = self.names.find(wanted)
+
             # A drain that cannot finish would only keep new clusters out of the region.
-            if is_draining and self._links.is_up(found[0].name) and (why := drain_obstacle(self._state, found[0].name)):
+            if is_draining and self._links.is_up(host.name) and (why := drain_obstacle(self._state, host.name)):
                 raise Unavailable(why)
-            await self._control.commit({("host", found[0].name): replace(found[0], is_draining=is_draining)})
+            await self._control.commit({("host", host.name): replace(host, is_draining=is_draining)})
+            return self.names.of(host.name)
 
-        await self._control.transact(work)
+        name = await self._control.transact(work)
         action = "DrainHost" if is_draining else "CancelDrain"
         await asyncio.to_thread(record_action, self._settings.directory, action, {"host": name})
         return True
@@ -357,11 +389,14 @@ class FleetHost:
 
     async def _status(self, _: bool) -> FleetStatus:
         self._tasks.stay_active()
+        token_warnings = await self._admission.tokens.warnings()
+
+        # The survey comes last, and nothing is awaited after it, so that `_restart` decides on the present states.
         hosts, problems = await self._judge.survey()
+        warnings = self._admission.warnings() + self._rotation.warnings() + token_warnings
         awake = sorted({key for presence in self._links.present.values() for key in presence.demanded})
-        warnings = self._admission.warnings() + self._rotation.warnings() + await self._admission.tokens.warnings()
-        backup_bytes = self.metering.backups.used_bytes()
-        return FleetStatus(hosts, list(self._state.placements.values()), awake, problems, warnings, backup_bytes)
+        placements, backup_bytes = list(self._state.placements.values()), self.metering.backups.used_bytes()
+        return self._judge.completed(FleetStatus(hosts, placements, awake, problems, warnings, backup_bytes))
 
     async def _warnings(self, _: bool) -> list[str]:
         locked = sorted(self._nodes.locked())

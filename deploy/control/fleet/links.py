@@ -65,6 +65,7 @@ class Presence(msgspec.Struct, frozen=True):
         detours, poor_links: The hosts that it reaches through a third one, and those that answer it slowly (`routes`).
         has_been_ready: A status has found all its nodes caught up since it started.
         moved_at: As in `Host`.
+        started_at: The Unix time at which it has started, or 0 if its release does not tell.
     """
 
     name: str
@@ -93,6 +94,7 @@ class Presence(msgspec.Struct, frozen=True):
     poor_links: frozenset[str] = frozenset()
     has_been_ready: bool = False
     moved_at: int = 0
+    started_at: float = 0.0
 
     @property
     def has_space(self) -> bool:
@@ -135,6 +137,7 @@ class Links:
         problem: Why the latest attempt to connect failed.
         is_removed: Another host has said that this one has been removed from the fleet.
         successor: The address at which a later copy of this host's directory has taken its place, or None.
+        describe: Rewrites the text of each error that a handler raises.
     """
 
     def __init__(
@@ -155,6 +158,7 @@ class Links:
         self.problem = ""
         self.is_removed = False
         self.successor: Address | None = None
+        self.describe: Callable[[str], str] = str
         self.endpoint = open_endpoint(contexts, network)
         self.endpoint.serve(_PRESENCE, self._on_presence)
         self.endpoint.serve(_SUPERSEDED, lambda _, address, __: self.yield_to(address))
@@ -246,7 +250,7 @@ class Links:
             try:
                 reply(("", await handler(channel, body)))
             except EXPECTED as error:
-                reply((str(error) or repr(error), None))
+                reply((self.describe(str(error) or repr(error)), None))
 
         def start(channel: Channel, body: Body, reply: Reply) -> None:
             self._tasks.spawn(answer(channel, body, reply))
@@ -259,10 +263,10 @@ class Links:
             try:
                 result: Result = await self._handlers[kind.name](body)
             except EXPECTED as error:
-                raise Unavailable(str(error) or repr(error)) from error
+                raise Unavailable(self.describe(str(error) or repr(error))) from error
             return result
         if (channel := self._channel_to(name)) is None:
-            raise Unavailable(f"host {name} is not connected")
+            raise Unavailable(self.describe(f"host {name} is not connected"))
         return await call_on(channel, kind, body)
 
     def broadcast[Body](self, kind: Kind[Body, None], body: Body) -> None:

@@ -340,7 +340,8 @@ def _launch(
                 enroll(host, directories)
             send = sender.send if announces else lambda _: None
             host_count = len(hosts) if announces else 0
-            run_service(host, send, shows_secret=shows_secret, host_count=host_count, is_preloaded=True)
+            if run_service(host, send, shows_secret=shows_secret, host_count=host_count, is_preloaded=True):
+                (host.directory / _REVIVE_NAME).touch()
         except (BorealError, OSError) as error:
             report(error)
             sys.exit(1)
@@ -414,7 +415,7 @@ def _layout(settings: ServiceSettings, regions: Sequence[str], zone_count: int) 
     free = list(set(_free_ports(3 * len(zones) + len(taken))) - taken)
 
     for region, zone in zones:
-        host = replace(settings, region=region, availability_zone=zone, fleet_host=ADDRESS)
+        host = replace(settings, region=region, availability_zone=zone, host_name=zone, fleet_host=ADDRESS)
         directory = settings.directory / "hosts" / zone if hosts else settings.directory
         if hosts:
             # The other hosts join the first, which alone has the configured ports and logs routine events.

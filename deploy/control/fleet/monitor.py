@@ -65,6 +65,7 @@ class FleetMonitor(Monitor):
         self._state = context.state
         self._links = context.links
         self._loads = context.loads
+        self._names = context.names
         self._console_url = context.settings.api_url
         self._own_problems = own_problems
         self._fleet_problems = fleet_problems
@@ -108,9 +109,9 @@ class FleetMonitor(Monitor):
         state, links, found = self._state, self._links, await super().gauges(backup_seconds)
         found.append(("boreal_history_differences", {}, len(await self._differences(True))))
         for name, host in state.hosts.items():
-            found.append(("boreal_host_up", {"host": name, "region": host.region}, links.is_up(name)))
+            found.append(("boreal_host_up", {"host": self._names.of(name), "region": host.region}, links.is_up(name)))
             if name in links.present and (ahead_us := links.present[name].clock_ahead_us) is not None:
-                found.append(("boreal_host_clock_ahead_seconds", {"host": name}, ahead_us / 1e6))
+                found.append(("boreal_host_clock_ahead_seconds", {"host": self._names.of(name)}, ahead_us / 1e6))
         locked = {key for each in links.present.values() for key in each.placements_where(lambda it: it.is_locked)}
         counts = Counter(
             ("system" if key == SYSTEM else "tenant", "locked" if key in locked else self._health(placement))
@@ -155,7 +156,8 @@ class FleetMonitor(Monitor):
     def _problems(self) -> list[str]:
         """Return the fleet's problems without their examples, which may be the clusters and errors of any account."""
         problems = self._fleet_problems() + [each for report in self._reports.values() for each in report.problems]
-        return [re.sub(r"(?s), such as .*", "; `boreal status` has the details", each) for each in problems]
+        shown = map(self._names.in_text, problems)
+        return [re.sub(r"(?s), such as .*", "; `boreal status` has the details", each) for each in shown]
 
     def _region(self, region: str, is_operator: bool) -> Response:
         hosts = sorted((each for each in self._state.hosts.values() if each.region == region), key=lambda it: it.zone)
@@ -183,7 +185,7 @@ class FleetMonitor(Monitor):
             "full": node_count >= host.nodes_max or (presence is not None and not presence.has_space),
         }
         state = next(filter(conditions.get, conditions), "up")
-        return {"name": host.name, "zone": host.zone, "state": state, "nodeCount": node_count}
+        return {"name": self._names.of(host.name), "zone": host.zone, "state": state, "nodeCount": node_count}
 
     def _cluster(self, key: str, is_operator: bool) -> Response:
         if (placement := self._state.placements.get(key)) is None:  # it is waiting for its peers
@@ -192,7 +194,7 @@ class FleetMonitor(Monitor):
             {
                 "name": node.name,
                 "region": node.slot.region,
-                "host": node.host if is_operator else "",
+                "host": self._names.of(node.host) if is_operator else "",
                 "role": node.label,
                 "state": self._node_state(node, placement),
                 "connections": self._loads.of(node).client_count,

@@ -15,7 +15,6 @@ from deploy.control.fleet.commands import FORWARD, OPERATOR_REQUESTS, REFUSED, O
 from deploy.control.fleet.context import HostContext
 from deploy.control.fleet.links import Unavailable
 from deploy.control.fleet.registry import Registry
-from deploy.control.fleet.state import UnknownHost
 from deploy.control.service.api import AwsService
 from deploy.control.service.client import READY_PATH
 from deploy.control.service.clusters import SYSTEM
@@ -30,6 +29,7 @@ class OperatorApi:
     def __init__(self, context: HostContext, registry: Registry) -> None:
         self._state = context.state
         self._links = context.links
+        self._names = context.names
         self._tasks = context.tasks
         self._registry = registry
         self._requests = {each.operation: each for each in OPERATOR_REQUESTS.values()}
@@ -72,7 +72,7 @@ class OperatorApi:
         self._tasks.stay_active()
         try:
             return {"result": await self._links.call(self._host(request.host), wanted.kind, request.body)}
-        except (Unavailable, UnknownHost) as error:
+        except Unavailable as error:
             raise ApiError(REFUSED, str(error), detail=str(error)) from error
 
     async def _forward(self, request: tuple[str, str, bytes]) -> bytes:
@@ -83,7 +83,7 @@ class OperatorApi:
         return msgspec.msgpack.encode(await self._links.call(self._host(host), wanted.kind, body))
 
     def _host(self, wanted: str) -> str:
-        return self._state.find_host(wanted).name if wanted else self._links.name
+        return self._names.find(wanted).name if wanted else self._links.name
 
 
 def _shape(request: OperatorRequest) -> type[Shape]:

@@ -47,6 +47,7 @@ class KeyRotation:
         self._directory = context.settings.directory
         self._control = context.control
         self._state = context.state
+        self._names = context.names
         self._is_in_charge = is_in_charge
         context.links.serve(ROTATE, self._rotate)
         context.links.serve(ROTATION_STAGE, self._stage)
@@ -89,7 +90,8 @@ class KeyRotation:
         return True
 
     async def _stage(self, _: bool) -> tuple[str, list[str]]:
-        return self._state.rotation.stage if self._state.rotation else "finished", await self._control.spread()
+        stage = self._state.rotation.stage if self._state.rotation else "finished"
+        return stage, self._names.of_all(await self._control.spread())
 
     def _start(self) -> Changes:
         state, admissions = self._state, self._state.read(ADMISSIONS)

@@ -28,6 +28,7 @@ import sdnotify
 from deploy.control import machine
 from deploy.control.fleet.first_host import ensure_fleet
 from deploy.control.fleet.host import FleetHost
+from deploy.control.fleet.host_labels import LogNames
 from deploy.control.fleet.moves import confirm_address
 from deploy.control.service.api import AwsService, Calls, serve_api
 from deploy.control.service.audit import AuditLog
@@ -96,8 +97,10 @@ def run_service(
     shows_secret: bool,
     host_count: int = 0,
     is_preloaded: bool = False,
-) -> None:
-    """Run the service in this process until SIGTERM or SIGINT, and then drain it.
+) -> bool:
+    """Run the service in this process until SIGTERM, SIGINT or `boreal fleet restart`, and then drain it.
+
+    Return whether the caller must start it again.
 
     Args:
         announce: Receives the start-up message once clients can connect.
@@ -113,7 +116,11 @@ def run_service(
     logs.configure(settings.log_level, settings.log_format, is_shared=True)
     environment = public_environment() if settings.isolate_accounts else None
 
-    async def run() -> None:
+    log_names = LogNames()
+    for handler in logging.getLogger().handlers:
+        handler.addFilter(log_names)
+
+    async def run() -> bool:
         stop, reload = asyncio.Event(), asyncio.Event()
         for number, event in ((signal.SIGTERM, stop), (signal.SIGINT, stop), (signal.SIGHUP, reload)):
             asyncio.get_running_loop().add_signal_handler(number, event.set)
@@ -121,9 +128,10 @@ def run_service(
         notifier = sdnotify.SystemdNotifier()
         watchdog = asyncio.create_task(keep_watchdog(notifier))
         try:
-            await serve_host(
-                settings, stop, reload, announce, notifier.notify, shows_secret=shows_secret, host_count=host_count
-            )
+            return await serve_host(
+                settings, stop, reload, announce, notifier.notify,
+                shows_secret=shows_secret, host_count=host_count, log_names=log_names,
+            )  # fmt: skip
         finally:
             watchdog.cancel()
 
@@ -134,7 +142,7 @@ def run_service(
         log_copy.keep(settings.directory),
     ):
         machine.install(machine.Machine(SystemProcesses(forks)))
-        asyncio.run(run())
+        return asyncio.run(run())
 
 
 async def serve_host(
@@ -146,11 +154,12 @@ async def serve_host(
     *,
     shows_secret: bool = False,
     host_count: int = 0,
-) -> None:
-    """Start the parts of a host, wait for `stop` or a failure, and stop them in the reverse order.
+    log_names: LogNames | None = None,
+) -> bool:
+    """Start the parts of a host, wait for `stop`, a restart or a failure, and stop them in the reverse order.
 
     The host's directory must exist (`prepare_directory`), and the machine must have `processes`. `run_service`
-    describes the errors and the other arguments.
+    describes the result, the errors and the other arguments.
 
     Args:
         reload: The caller sets it to have the host read its certificates again.
@@ -167,7 +176,7 @@ async def serve_host(
         stopped, placed = spawn(stop.wait()), spawn(confirm_address(settings))
         await asyncio.wait([stopped, placed], return_when=asyncio.FIRST_COMPLETED)
         if stop.is_set():
-            return
+            return False
 
         # The fork server is still importing, so the work on the disk comes before the wait for it.
         settings, sockets = await _open_ports(placed.result(), closing)
@@ -182,6 +191,8 @@ async def serve_host(
         maintenance = Maintenance(settings, store, supervisor)
         fleet = FleetHost(settings, store, supervisor, lifecycle, maintenance, host_count)
         closing.push_async_callback(fleet.close)
+        if log_names is not None:
+            log_names.in_text = fleet.names.in_text
         fleet.start(sockets.fleet)
         calls, metering = fleet.calls, fleet.metering
 
@@ -208,7 +219,7 @@ async def serve_host(
         closing.push_async_callback(fleet.leave)
         await asyncio.wait([joined, *tasks], return_when=asyncio.FIRST_COMPLETED)
         if stop.is_set():
-            return
+            return False
         (superseded if superseded.done() else joined).result()
         fleet.on_certificates = reload.set
         reload.set()
@@ -233,9 +244,10 @@ async def serve_host(
         closing.callback((settings.directory / ADDRESSES_NAME).unlink, missing_ok=True)
         notify("READY=1")
         announce(message)
-        ended, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        ended, _ = await asyncio.wait([*tasks, spawn(fleet.restart_wanted.wait())], return_when=asyncio.FIRST_COMPLETED)
         notify("STOPPING=1")
         ended.pop().result()  # raises the error of a task that has failed
+    return fleet.restart_wanted.is_set() and not stop.is_set()
 
 
 async def _open_ports(

@@ -30,7 +30,6 @@ from deploy.control.service.tables import Table, TableCache
 from deploy.server.config import ConfigError
 from frontend.wire.auth.access_keys import AccessKey
 from journal.durable_files import replace_file
-from journal.errors import BorealError
 
 FILE_NAME = "fleet.db"
 GENERATION_SHIFT = 30
@@ -40,13 +39,6 @@ MEMBERS = 3
 PAGE_ROWS = 100
 DIGEST_KEY = "digest/"
 _SET_ASIDE_PREFIX = f"{FILE_NAME}.set-aside-"
-
-
-class UnknownHost(BorealError):
-    """An operator has named no host of the fleet, or several."""
-
-    sqlstate = "42704"
-    next_step = "`boreal status` lists the hosts."
 
 
 class Host(msgspec.Struct, frozen=True, kw_only=True):
@@ -325,13 +317,6 @@ class State:
     def member_count(self) -> int:
         """Return how many members a new single-region cluster needs: one, until the system cluster has three."""
         return len(self.placements[SYSTEM].slots) if SYSTEM in self.placements else 1
-
-    def find_host(self, wanted: str) -> Host:
-        """Return the host with this name or ADDRESS:PORT. Raise UnknownHost unless there is exactly one."""
-        found = [each for each in self.hosts.values() if wanted in (each.name, f"{each.address}:{each.port}")]
-        if len(found) != 1:
-            raise UnknownHost(f"the fleet has {len(found) or 'no'} hosts that match {wanted}")
-        return found[0]
 
     def close(self) -> None:
         """Close the file."""

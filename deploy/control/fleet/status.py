@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from deploy.control import machine
 from deploy.control.fleet import restoration
 from deploy.control.fleet.clocks import wrong_clocks
-from deploy.control.fleet.commands import HostStatus
+from deploy.control.fleet.commands import FleetStatus, HostStatus
 from deploy.control.fleet.context import HostContext
 from deploy.control.fleet.links import Unavailable
 from deploy.control.fleet.monitor import SCRUB
@@ -71,6 +71,7 @@ class StatusJudge:
         self._links = context.links
         self._loads = context.loads
         self._store = context.store
+        self._names = context.names
         self._repair = repair
 
     async def survey(self) -> tuple[list[HostStatus], list[str]]:
@@ -114,6 +115,26 @@ class StatusJudge:
         problems += [f"region {each} is unreachable; `boreal cluster list` shows what works" for each in regions]
         problems += [_describe(each) for each in hosts if each.state not in ("up", "full", "slow", "unknown")]
         return hosts, problems + self.problems(names_clusters=True)
+
+    def completed(self, status: FleetStatus) -> FleetStatus:
+        """Add to a status what `absence_obstacle` needs, and put the operator's names in place of the hosts' IDs."""
+        state, links, in_text = self._state, self._links, self._names.in_text
+        for each in status.hosts:
+            each.label, each.warnings = self._names.of(each.host.name), list(map(in_text, each.warnings))
+            if (presence := links.present.get(each.host.name)) is not None:
+                each.failing = sorted(presence.placements_where(lambda it: it.is_failing))
+                each.started_at = presence.started_at
+
+        judged = self._judged_placements()
+        tags = {key: state.clusters[key].tags for key in state.placements if key != SYSTEM}
+        return replace(
+            status,
+            problems=list(map(in_text, status.problems)),
+            warnings=list(map(in_text, status.warnings)),
+            excused=state.placements.keys() - {each.key for each in judged},
+            exposed={each.key for each in judged if lacks_replicas(each, links.is_up, self._loads.of)},
+            cluster_names={key: each[NAME_TAG] for key, each in tags.items() if NAME_TAG in each},
+        )
 
     def _hear_the_same(self) -> bool:
         return len({each.hears for each in self._links.present.values() if each.hears}) <= 1

@@ -20,6 +20,8 @@ from frontend.wire.auth.policies import Memberships, parse_memberships
 
 ACCESS_KEYS_NAME = "access-keys.json"
 ADDRESSES_NAME = "addresses.json"
+HOST_NAME_FILE_NAME = "host-name"
+HOST_NAME_PATTERN = r"^([A-Za-z0-9][A-Za-z0-9.-]{0,62})?\Z"
 FLEET_KEY_NAME = "fleet.key"
 CLUSTER_MEMORY_BYTES_MIN = 256 << 20
 
@@ -137,6 +139,8 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
         idle_status_seconds: GetCluster reports a cluster as IDLE after it has slept for this long without a change.
         fleet_host, fleet_port: Address or host name, and port, at which the other hosts of a fleet reach this one.
             A host keeps its identity and data when they change. Without `fleet_host`, no other host can join.
+        host_name: What commands, logs, metrics and the console call this host. Empty means the name in the inventory
+            of `boreal fleet deploy`, or else the host's random ID.
         fleet_seeds: ADDRESS:PORT of some hosts of the fleet, through which this one finds it. A host with seeds never
             starts a new fleet by itself, even after it has lost its disk.
         availability_zone: Hosts of one zone may fail together, so a cluster's members are put in different zones.
@@ -196,6 +200,7 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
     fleet_host: Annotated[str, Meta(pattern=r"^(?!0\.0\.0\.0\Z|::\Z)[A-Za-z0-9.:-]*\Z", max_length=253)] = ""
     fleet_port: Annotated[int, Meta(ge=1, le=65535)] = 7400
     fleet_seeds: tuple[Annotated[str, Meta(pattern=r"^[][A-Za-z0-9.:-]+:[0-9]{1,5}\Z")], ...] = ()
+    host_name: Annotated[str, Meta(pattern=HOST_NAME_PATTERN)] = ""
     availability_zone: Annotated[str, Meta(max_length=64)] = ""
     region_sets: tuple[tuple[str, ...], ...] = ()
     host_lost_seconds: Annotated[float, Meta(ge=1)] = 600.0

@@ -149,11 +149,12 @@ def move(config_file: Path | None) -> None:
 @fleet.command()
 @click.argument("host")
 @_data
-def remove(host: str, data: Path | None) -> None:
+@click.option("--force", is_flag=True, help="Remove it even if a cluster has no quorum without it.")
+def remove(host: str, data: Path | None, force: bool) -> None:
     """Refuse HOST and its nodes from now on, and rebuild them elsewhere. It must be stopped or cut off."""
-    from deploy.control.fleet.commands import REMOVE
+    from deploy.control.fleet.commands import FORCE_REMOVE, REMOVE
 
-    _warn_of(fleet_admin(data).ask(REMOVE, host))
+    _warn_of(fleet_admin(data).ask(FORCE_REMOVE if force else REMOVE, host))
     click.echo(f"removed {host}; unless its disk has been erased, run `boreal fleet rotate`")
 
 
@@ -280,9 +281,8 @@ def exit_with_status(found: FleetStatus, cluster: str | None, as_json: bool) -> 
                 own = [node for node in found.placements[0].all_nodes if node.host == host.name]
                 nodes = ", ".join(f"{node.label} ({node.state})" for node in own)
             state = f"{each.state}, draining" if host.is_draining else each.state
-            listing.add_row(
-                host.name, host.region, host.zone, f"{host.address}:{host.port}", host.release, state, nodes
-            )
+            address = f"{host.address}:{host.port}"
+            listing.add_row(each.shown_name, host.region, host.zone, address, host.release, state, nodes)
         show(listing)
 
         # Below the table come the scrubs of the nodes shown, then the warnings, and last the problems, which alone
@@ -298,7 +298,7 @@ def exit_with_status(found: FleetStatus, cluster: str | None, as_json: bool) -> 
 
         for each in found.hosts:
             for warning in each.warnings:
-                click.echo(f"warning: host {each.host.name}: {warning}")
+                click.echo(f"warning: host {each.shown_name}: {warning}")
         for warning in found.warnings:
             click.echo(f"warning: {warning}")
         for line in [f"clusters awake: {len(found.awake)}", *(f"problem: {each}" for each in found.problems)]:
@@ -311,7 +311,7 @@ def exit_with_status(found: FleetStatus, cluster: str | None, as_json: bool) -> 
 @_data
 @click.option("--cancel", is_flag=True, help="Let the host take nodes again.")
 def drain(host: str, data: Path | None, cancel: bool) -> None:
-    """Move all nodes off HOST, which is a name or ADDRESS:PORT. The fleet removes it once it is empty and stopped."""
+    """Move all nodes off HOST, which is a name or an address. The fleet removes it once it is empty and stopped."""
     from deploy.control.fleet.commands import DRAIN
 
     fleet_admin(data).ask(DRAIN, (host, not cancel))

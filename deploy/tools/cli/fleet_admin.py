@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from deploy.tools.cli.discovery import FLEET_DIRECTORY, fleet_directory, running_directory
+from deploy.tools.cli.errors import CommandError
 from deploy.tools.cli.options import directory_option
 
 if TYPE_CHECKING:
@@ -42,7 +43,7 @@ class FleetAdmin:
         """Send a request of `OPERATOR_REQUESTS`, and return its result. A change is sent to at most one host.
 
         Args:
-            host: The host that must carry it out, as `State.find_host` takes it. The one that is reached forwards it.
+            host: The host that must carry it out, as `HostLabels.find` takes it. The one that is reached forwards it.
 
         Raises:
             Unavailable: The fleet has refused the request, or the host in the directory does not answer.
@@ -87,6 +88,16 @@ def fleet_admin(data: Path | None) -> FleetAdmin:
     if data is None and is_fleet_elsewhere():
         return FleetAdmin(ServiceClient.find(None))
     return FleetAdmin(surviving_host(fleet_directory(data)))
+
+
+def source_inventory(inventory: Path) -> None:
+    """Load the `dsql.env` of an inventory's fleet into this process. Raise CommandError if there is none."""
+    from deploy.hosts.inventory import state_directory
+    from deploy.server.client_environment import FILE_NAME, read_exports
+
+    if not (file := state_directory(inventory) / FILE_NAME).exists():
+        raise CommandError(f"there is no {file}", f"`boreal fleet deploy {inventory}` writes it.")
+    os.environ.update(read_exports(file))
 
 
 def is_fleet_elsewhere() -> bool:

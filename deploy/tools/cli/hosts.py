@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, TextIO
 import click
 
 from deploy.tools.cli.errors import CommandError
-from deploy.tools.cli.fleet import exit_with_status, restore_host
+from deploy.tools.cli.fleet import restore_host
 from deploy.tools.cli.options import file_option
 from journal.system import require_linux
 
@@ -160,12 +160,6 @@ def hosts_package(directory: Path) -> None:
 
     require_linux("`boreal fleet deploy`")
     click.echo(build(directory))
-
-
-def show_status(inventory: Path, as_json: bool) -> None:
-    """Print the status from the first host that answers. Exit with 0 if any one host may be stopped, or with 1."""
-    rollout = _connect(inventory)
-    exit_with_status(rollout.status(*rollout.remotes), None, as_json)
 
 
 COMMANDS = (hosts_check, hosts_deploy, hosts_package, hosts_restore, hosts_upgrade)

@@ -52,6 +52,7 @@ from deploy.tools.cli.mcp import mcp
 from deploy.tools.cli.options import file_option, json_option, option
 from deploy.tools.cli.recover import recover
 from deploy.tools.cli.remembered import recall, remember
+from deploy.tools.cli.restart import restart
 from deploy.tools.cli.salvage import salvage
 from deploy.tools.cli.sandbox import sandbox
 from deploy.tools.cli.scrub import scrub
@@ -427,7 +428,7 @@ for _command in (
     stream,
 ):
     main.add_command(_command)
-for _each in (*hosts.COMMANDS, *accounts.COMMANDS, *support.COMMANDS, console):
+for _each in (*hosts.COMMANDS, *accounts.COMMANDS, *support.COMMANDS, console, restart):
     fleet.add_command(_each)
 service.add_command(bill)
 report_errors(main)

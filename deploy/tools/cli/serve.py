@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 from pathlib import Path
-from typing import Any
+from typing import Any, NoReturn
 
 import click
 
@@ -45,7 +45,8 @@ def serve(**given: Any) -> None:
 
     SIGTERM or Ctrl-C stops the service after open transactions have finished. SIGHUP renews the certificates.
 
-    Exit status: 0 if stopped on request; 1 if the service could not start.
+    Exit status: 0 if stopped on request; 1 if the service could not start; 75 if systemd is to start it again,
+    after `boreal fleet restart`.
     """
     require_linux("`boreal serve`")
     from deploy.control.service.settings import ServiceSettings
@@ -74,5 +75,13 @@ def serve(**given: Any) -> None:
         )
     elif zones is not None or wan is not None:
         raise click.UsageError(f"{'--zones' if zones else '--wan'} requires --regions")
-    else:
-        run_service(settings, announce, shows_secret=shows_secret)
+    elif run_service(settings, announce, shows_secret=shows_secret):
+        _start_again()
+
+
+def _start_again() -> NoReturn:
+    """Have systemd start the service, which reads its EnvironmentFile again, or else replace this process."""
+    if "NOTIFY_SOCKET" in os.environ:
+        sys.exit(os.EX_TEMPFAIL)
+    sys.stdout.flush()
+    os.execv(sys.executable, [sys.executable, *sys.orig_argv[1:]])

@@ -23,8 +23,7 @@ from deploy.tools.cli.errors import (
     errors_as_json,
 )
 from deploy.tools.cli.fleet import show_fleet
-from deploy.tools.cli.fleet_admin import is_fleet_elsewhere
-from deploy.tools.cli.hosts import show_status
+from deploy.tools.cli.fleet_admin import is_fleet_elsewhere, source_inventory
 from deploy.tools.cli.options import directory_option, file_option, json_option, option, seconds_option
 
 if TYPE_CHECKING:
@@ -44,7 +43,7 @@ DEFAULT_URL = "http://127.0.0.1:8433"
     "--ca", metavar="FILE", help="CA certificate for verifying the node, if this machine does not already trust its CA."
 )
 @directory_option("--data", help="Directory of a node or fleet.")
-@file_option("--inventory", help="Ask the fleet of this inventory, over SSH.")
+@file_option("--inventory", help="Use the dsql.env that `boreal fleet deploy` has written for this inventory.")
 @json_option
 def status(
     cluster: str | None, url: str | None, ca: str | None, data: Path | None, inventory: Path | None, as_json: bool
@@ -61,13 +60,13 @@ def status(
     from deploy.server.monitoring.status import render
     from deploy.server.text_tables import show
 
-    if sum(each is not None for each in (url, inventory, data or cluster)) > 1:
-        raise click.UsageError("name the target in only one way: --url, --inventory, or CLUSTER and --data")
+    if sum(each is not None for each in (url, inventory, data)) > 1 or (url and cluster):
+        raise click.UsageError("name the target in only one way: --url, or CLUSTER with --inventory or --data")
     if cluster == "":
         raise click.UsageError("the cluster's name is empty; `boreal cluster list` shows the names")
-    if inventory is not None:
-        show_status(inventory, as_json)
     with errors_as_json(as_json, {"ready": False}):
+        if inventory is not None:
+            source_inventory(inventory)
         if url is None and data is None and is_fleet_elsewhere():
             show_fleet(None, cluster, as_json)
         if url is None:

@@ -21,7 +21,6 @@ from journal.errors import BorealError
 
 if TYPE_CHECKING:
     from deploy.control.fleet.commands import FleetStatus
-    from deploy.control.fleet.state import Host
     from journal.channel import Kind
 
 THREADS_MAX = 16
@@ -52,7 +51,7 @@ def logs(hosts: tuple[str, ...], data: Path | None, since: int, lines: int, leve
     from deploy.control.fleet.commands import LIST_HOSTS, LOG, LogQuery
 
     admin = fleet_admin(data)
-    names = {each: each for each in hosts} or _names(admin.ask(LIST_HOSTS, True))
+    names = {each: each for each in hosts} or admin.ask(LIST_HOSTS, True)
     query = LogQuery(since, lines, logging.getLevelNamesMapping()[level.upper()] if level else logging.NOTSET)
     answers, errors = _ask_each(admin, names, LOG, query)
 
@@ -82,7 +81,7 @@ def bundle(clusters: tuple[str, ...], data: Path | None, output: Path | None) ->
     from deploy.server.debug.bundle import CollectedPart, summary, write
 
     admin = fleet_admin(data)
-    names, status = _names(admin.ask(LIST_HOSTS, True)), None
+    names, status = admin.ask(LIST_HOSTS, True), None
     try:
         status = admin.ask(STATUS, True)
         parts = [CollectedPart(name, text.encode()) for name, text in _status_files(status, names).items()]
@@ -105,12 +104,6 @@ def bundle(clusters: tuple[str, ...], data: Path | None, output: Path | None) ->
     click.echo(f"wrote {path}, with {len(answers)} of {len(names)} hosts ({path.stat().st_size:,} bytes)")
 
 
-def _names(hosts: list[Host]) -> dict[str, str]:
-    """Return the operator's name for each host by its ID. A host and its replacement are told apart by their IDs."""
-    labels = [each.name for each in hosts]
-    return {each.name: each.name if labels.count(each.name) == 1 else f"{each.name}.{each.name}" for each in hosts}
-
-
 def _ask_each[Body, Result](
     admin: FleetAdmin, names: dict[str, str], kind: Kind[Body, Result], body: Body
 ) -> tuple[dict[str, Result], dict[str, str]]:
@@ -129,7 +122,7 @@ def _ask_each[Body, Result](
 def _status_files(status: FleetStatus, names: dict[str, str]) -> dict[str, str]:
     """Return the status in full, its problems and warnings, and which folder has which node of each cluster."""
     problems = [f"problem: {each}" for each in status.problems] + [f"warning: {each}" for each in status.warnings]
-    problems += [f"warning: host {each.host.name}: {text}" for each in status.hosts for text in each.warnings]
+    problems += [f"warning: host {each.shown_name}: {text}" for each in status.hosts for text in each.warnings]
     nodes = [
         f"cluster {placement.key} ({'awake' if placement.key in status.awake else 'asleep'}): {node.name}, "
         f"{node.label} in {node.slot.region or 'any region'}: hosts/{names.get(node.host)}/nodes/{node.identifier}"

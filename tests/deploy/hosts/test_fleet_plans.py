@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections import defaultdict
 from pathlib import Path
 from unittest.mock import Mock
@@ -11,12 +12,12 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from deploy.control.fleet.commands import FleetStatus
+from deploy.control.fleet.commands import FleetStatus, HostStatus
 from deploy.control.fleet.identity import found
-from deploy.control.fleet.state import State
+from deploy.control.fleet.state import Host, Node, Placement, Slot, State
 from deploy.control.service.settings import ServiceSettings
 from deploy.hosts.inventory import CONFIGURATION, Inventory, read_inventory
-from deploy.hosts.remote import RemoteError
+from deploy.hosts.remote import RemoteError, RolloutError
 from deploy.hosts.rollout import (
     FINGERPRINT_NAME,
     KEY_FILE,
@@ -114,6 +115,36 @@ def test_a_downgrade_is_announced(
     rollout = Rollout(read(tmp_path), tmp_path, tmp_path, lambda: tmp_path, print)
     rollout.inspect_hosts(upgrade=True)
     assert rollout.plan()["h0"][0] == f"{'DOWNGRADE from other to' if is_downgrade else 'install'} {wanted.name}"
+
+
+@pytest.mark.parametrize(
+    ("dead", "release", "obstacle"),
+    [
+        (3, "old", ""),
+        (1, "old", "without h0, cluster c would have no quorum, because h1 is silent"),
+        (3, "older", "host h-3 is silent"),
+    ],
+)
+def test_an_upgrade_with_a_host_down(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, dead: int, release: str, obstacle: str
+) -> None:
+    """The status is that of release 0.2.0, which knows no names. The fourth host has no member."""
+    hosts = [
+        Host(name=f"h-{n}", region="r", zone="", address=f"10.0.0.{n}", port=7400, release="old") for n in range(4)
+    ]
+    slot = Slot("r", "full", "c")
+    placement = Placement("c", (slot,) * 3, tuple(Node(n, f"h-{n}", slot) for n in range(3)), release=release)
+    statuses = [HostStatus(each, "silent" if n == dead else "up", 1) for n, each in enumerate(hosts)]
+    answer = msgspec.json.encode(FleetStatus(statuses, [placement], [], [f"host h-{dead} is silent"])).decode()
+
+    rollout = Rollout(read(tmp_path), tmp_path, tmp_path, lambda: tmp_path, print)
+    rollout.facts["h0"], rollout._releases["h0"] = replace(BARE, release="old"), "new"
+    monkeypatch.setattr("deploy.hosts.rollout.STALLED_SECONDS_MAX", -1)
+    monkeypatch.setattr(rollout.remotes["h0"], "run", Mock(return_value=answer))
+    monkeypatch.setattr(rollout, "_change", change := Mock())
+    with pytest.raises(RolloutError, match=obstacle) if obstacle else contextlib.nullcontext():
+        rollout._restart("h0")
+    assert change.called == (not obstacle)
 
 
 def test_what_earlier_releases_had_is_refused(tmp_path: Path) -> None:

@@ -8,14 +8,17 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 from pathlib import Path
+from typing import Any
 
 import pytest
 
-from deploy.control.fleet.commands import LIST_TOKENS, OPERATOR_REQUESTS, STATUS, TOKEN
+from deploy.control.fleet.commands import LIST_TOKENS, OPERATOR_REQUESTS, RESTART, STATUS, TOKEN
+from deploy.control.fleet.links import Unavailable
 from deploy.control.service.client import HostAddress, ServiceError, hosts_variables
-from deploy.control.service.settings import ServiceSettings
+from deploy.control.service.settings import HOST_NAME_FILE_NAME, ServiceSettings
 from deploy.server.client_environment import key_variables
 from deploy.tools.cli.fleet_admin import fleet_admin
 from frontend.wire.auth.access_keys import OPERATOR_ACTION, AccessKey, Trust
@@ -26,10 +29,10 @@ from tests.simulation.fleet.scenarios import Fleet, boreal, until
 from tests.simulation.fleet.system.kernel import kernel
 
 
-def deployed(*regions: str) -> Fleet:
+def deployed(*regions: str, **settings: Any) -> Fleet:
     """Return a fleet whose API other computers can reach."""
     pytest.MonkeyPatch().setattr(ServiceSettings, "api_uses_tls", False)  # The run has a process of its own.
-    return Fleet(*regions, api_host="0.0.0.0")
+    return Fleet(*regions, api_host="0.0.0.0", **settings)
 
 
 def source(fleet: Fleet) -> Path:
@@ -117,3 +120,80 @@ def test_only_an_operators_key_reaches_the_requests() -> None:
         assert not {"commit", "rows", "forward"} & OPERATOR_REQUESTS.keys()
         keys.revoke(colleague.id)
         assert "security token" in boreal("status", status=1)
+
+
+@simulated
+def test_hosts_have_the_operators_names() -> None:
+    with deployed(*REGIONS, WEST) as fleet:
+        source(fleet)
+        name_hosts(fleet, "east1", "ohio1", "west1", "west2")
+        boreal("cluster", "create", "shop", "--multi-region")
+        fleet.settle()
+
+        def has_no_id(text: str) -> str:
+            assert not re.search("h-[0-9a-f]{10}", text), text
+            return text
+
+        assert "east1" in has_no_id(boreal("status", "shop"))
+        assert "members of host east1" in has_no_id(boreal("fleet", "drain", "east1", status=1))
+        assert "members of host east1" in boreal("fleet", "drain", fleet.host(0).computer.address, status=1)
+        assert "it has" in has_no_id(boreal("fleet", "drain", "east9", status=1))
+        assert "ohio1" in has_no_id(str(fleet.host(0).call("GetOverview")))
+        assert "west2 is running" in boreal("fleet", "remove", "west2", status=1)
+
+        # A host that has lost its disk returns under its name, and then has a predecessor.
+        old = fleet.name(3)
+        fleet.destroy(3)
+        until(lambda: "host west2 is silent" in fleet.status().problems)
+        has_no_id(boreal("status", status=1))
+        fleet.start(3)
+        (fleet.data(3) / HOST_NAME_FILE_NAME).write_text("west2")
+        until(lambda: f"host west2.{old} is silent" in fleet.status().problems)
+        assert f"west2.{fleet.name(3)} at" in boreal("fleet", "remove", "west2", status=1)
+        boreal("fleet", "remove", f"west2.{old}")
+        fleet.settle()
+        assert sorted(each.label for each in fleet.status().hosts) == ["east1", "ohio1", "west1", "west2"]
+
+
+@simulated
+def test_restarts_and_removals_that_the_fleet_cannot_bear_are_refused() -> None:
+    with deployed(*REGIONS, EAST, idle_seconds=3600) as fleet:
+        source(fleet)
+        name_hosts(fleet, "east1", "ohio1", "west1", "east2")
+        boreal("cluster", "create", "shop", "--multi-region")
+        fleet.settle()
+
+        def starts() -> dict[str, float]:
+            return {each.label: each.started_at for each in fleet_admin(None).ask(STATUS, True).hosts}
+
+        def restart(*names: str, status: int = 0) -> tuple[str, set[str]]:
+            before, computers = starts(), fleet.simulated.computers(fleet.simulated.hosts)
+            with faults.recorded("upgrade", computers, computers, "all hosts"):
+                output = boreal("fleet", "restart", *names, status=status)
+            return output, {name for name, started_at in starts().items() if started_at != before[name]}
+
+        assert restart()[1] == {"east1", "ohio1", "west1", "east2"}
+        fleet.settle()
+
+        # Without the witness, each voter is needed. The host that has no vote is not.
+        fleet.kill(2)
+        until(lambda: "host west1 is silent" in fleet.status().problems)
+        status = fleet.status()
+        voters = {node.host for each in status.placements for node in each.voters}
+        spare = {each.label for each in status.hosts if each.host.name not in voters}
+        output, restarted = restart(status=1)
+        assert restarted == spare
+        assert "skipped west1: it is down" in output
+        assert "would have no quorum, because west1 is silent" in output
+        with pytest.raises(Unavailable, match="without ohio1"):  # The host itself refuses too.
+            fleet_admin(None).ask(RESTART, True, host="ohio1")
+
+        # The dead host may go, because its clusters have a quorum without it.
+        boreal("fleet", "remove", "west1")
+
+
+def name_hosts(fleet: Fleet, *names: str) -> None:
+    """Name the running hosts as `boreal fleet deploy` does."""
+    for number, name in enumerate(names):
+        (fleet.data(number) / HOST_NAME_FILE_NAME).write_text(name)
+    until(lambda: {each.label for each in fleet.status().hosts} == set(names))
