@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import tomllib
 from pathlib import Path
 from typing import Annotated, Any
@@ -10,6 +11,7 @@ import msgspec
 from msgspec import Meta
 
 from deploy.control.service.settings import ServiceSettings
+from deploy.hosts.variables import VARIABLES_NAME, parse_variables
 from deploy.server.config import ConfigError, NodeName, load_settings
 
 DIRECTORY = "/var/lib/boreal-service"
@@ -21,12 +23,14 @@ class HostEntry(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     Attributes:
         ssh: Destination for `ssh`. Empty means `address`.
+        data_directory: Where the host keeps its data. Empty means the setting of that name, or else `DIRECTORY`.
     """
 
     address: Annotated[str, Meta(min_length=1)]
     region: str
     zone: str = ""
     ssh: str = ""
+    data_directory: str = ""
     settings: dict[str, Any] = {}
 
 
@@ -40,6 +44,18 @@ class Inventory(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     def service(self, name: str) -> ServiceSettings:
         """Return a host's settings, without its seeds. Raise ConfigError if they are invalid."""
         return load_settings(ServiceSettings, None, {}, self._values(name), f"hosts.{name}")
+
+    def data_directory(self, name: str) -> str:
+        """Return the directory that a host's service sees as `DIRECTORY`. Raise ConfigError if it is invalid."""
+        host = self.hosts[name]
+        given = host.data_directory or (self.settings | host.settings).get("data_directory", DIRECTORY)
+        directory = str(given).rstrip("/")
+        if not re.fullmatch(r"(/[\w+-][\w.+-]*)+", directory, re.ASCII) or directory.startswith(f"{DIRECTORY}/"):
+            raise ConfigError(
+                f"hosts.{name}: data_directory must be an absolute path of letters, digits and . _ + -, and not inside "
+                f"{DIRECTORY}"
+            )
+        return directory
 
     def configurations(self) -> dict[str, str]:
         """Return the contents of each host's `CONFIGURATION`. All hosts are seeds, because any may be lost."""
@@ -57,7 +73,8 @@ class Inventory(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             "fleet_host": host.address,
             "fleet_seeds": [],
         }
-        for key in derived.keys() & (given := self.settings | host.settings):
+        given = {key: value for key, value in (self.settings | host.settings).items() if key != "data_directory"}
+        for key in derived.keys() & given:
             raise ConfigError(f"{key} is derived from the inventory and cannot be set")
         if "host_name" in given:
             raise ConfigError("host_name cannot be set, because each host has its name in the inventory")
@@ -76,9 +93,21 @@ def read_inventory(file: Path) -> Inventory:
             raise ConfigError("two hosts have the same address")
         for name in inventory.hosts:
             inventory.service(name).cluster_config()
+            inventory.data_directory(name)
     except (OSError, ValueError, ConfigError) as error:
         raise ConfigError(f"inventory {file}: {error}") from error
     return inventory
+
+
+def read_variables(file: Path) -> str | None:
+    """Return the text of the service.env beside an inventory, or None if there is none. Raise ConfigError."""
+    try:
+        parse_variables(text := file.with_name(VARIABLES_NAME).read_text("utf-8"))
+    except FileNotFoundError:
+        return None
+    except (OSError, ValueError) as error:
+        raise ConfigError(f"{file.with_name(VARIABLES_NAME)}: {error}") from error
+    return text
 
 
 def state_directory(file: Path) -> Path:

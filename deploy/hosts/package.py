@@ -50,6 +50,7 @@ SOURCE = Path(__file__).parent.parent.parent
 LOCK = Path("deploy/constraints.txt")
 ABOUT = "package.json"
 RELEASES = "/opt/boreal/releases"
+STAGED = f"{RELEASES}/.partial"
 CURRENT = "/opt/boreal/current"
 _PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}"
 _PACKAGES = f"lib/python{_PYTHON}/site-packages"
@@ -265,13 +266,25 @@ def describe(tarball: Path) -> Package:
 
 
 def unpack_script(name: str) -> str:
-    """Return a script that unpacks a package from standard input on a host, and checks that its command runs."""
-    partial = f"{RELEASES}/.partial"
+    """Return a script that unpacks a package from standard input into `STAGED`, and checks that its command runs."""
     return (
-        f"rm -rf {partial}; mkdir -p {partial}; tar -xz -C {partial}\n"
-        f"{partial}/{name}/bin/boreal --version > /dev/null\n"
-        f"mv -T {partial}/{name} {RELEASES}/{name}; rmdir {partial}"
+        f"rm -rf {STAGED}; mkdir -p {STAGED}; tar -xz -C {STAGED}\n"
+        f"chmod -R a+rX {STAGED}/{name}\n"  # The packages of release 0.2.0 have the modes of the operator's umask.
+        f"{STAGED}/{name}/bin/boreal --version > /dev/null"
     )
+
+
+def keep_script(name: str) -> str:
+    """Return a script that turns an unpacked package into a release of the host, which may then be activated."""
+    return (
+        f"sync -f {STAGED}; mv -T {STAGED}/{name} {RELEASES}/{name}; rmdir {STAGED}\n"
+        f"chmod a+rx {RELEASES}/.. {RELEASES}"  # An earlier attempt may have made these with the host's umask.
+    )
+
+
+def discard_script() -> str:
+    """Return a script that removes all that `unpack_script` has created."""
+    return f"rm -rf {STAGED}; for each in {RELEASES} {Path(RELEASES).parent}; do rmdir $each 2> /dev/null || true; done"
 
 
 def prune_script(*kept: str) -> str:

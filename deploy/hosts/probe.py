@@ -14,6 +14,7 @@ import fcntl
 import json
 import os
 import platform
+import re
 import shutil
 import socket
 import ssl
@@ -34,9 +35,9 @@ def gather_facts(order: dict[str, Any]) -> dict[str, Any]:
 
     The keys are the fields of `deploy.hosts.checks.Facts`. `order` says what to inspect, such as the data directory.
     """
-    data = existing = order["data_directory"]
-    while not os.path.isdir(existing):
-        existing = os.path.dirname(existing)
+    data = order["data_directory"]
+    existing, releases = _nearest_directory(data), _nearest_directory(order["releases"])
+    disk = _disk(order)
     is_active = _output("systemctl", "is-active", order["unit"]) in ("active", "activating", "reloading")
     return {
         "python": platform.python_version(),
@@ -48,17 +49,79 @@ def gather_facts(order: dict[str, Any]) -> dict[str, Any]:
         "has_ca_certificates": _has_ca_certificates(),
         "memory_bytes": os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"),
         "disk_free_bytes": shutil.disk_usage(existing).free,
-        "synchronization_ms": _synchronization_ms(existing),
-        "time": time.time(),
+        "synchronization_ms": 0.0 if disk["write_error"] else _synchronization_ms(existing),
+        "disk": disk,
+        "releases_free_bytes": shutil.disk_usage(releases).free,
+        "releases_error": _write_error(releases) or _execution_error(releases),
         "clock_is_synchronized": _output("timedatectl", "show", "--property=NTPSynchronized", "--value") == "yes",
         "is_active": is_active,
         "has_data": os.path.exists(os.path.join(data, "clusters")),
         "can_encrypt": _can_encrypt(existing),
         "release": os.path.basename(_link(order["current"])),
         "releases": os.listdir(order["releases"]) if os.path.isdir(order["releases"]) else [],
-        "files": {path: _text(path) for path in order["files"]},
+        "files": {path: _text(path.replace(order["service_directory"], data, 1)) for path in order["files"]},
         "taken": {} if is_active else {f"{host}:{port}": _taken(host, port) for host, port in order["listens"]},
     }
+
+
+def _disk(order: dict[str, Any]) -> dict[str, Any]:
+    """Return the fields of `deploy.hosts.disks.Disk`."""
+    data = os.path.realpath(order["data_directory"])
+    mounted = [_unescape(line.split()[4]) for line in _text("/proc/self/mountinfo").splitlines()]
+    entries = [line.split() for line in _text("/etc/fstab").splitlines() if not line.lstrip().startswith("#")]
+    listed = [os.path.realpath(_unescape(each[1])) for each in entries if each[1:] and each[1].startswith("/")]
+
+    def contains_data(place: str) -> bool:
+        return os.path.commonpath([place, data]) == place
+
+    bound = re.search(r"^What=(.+)$", _text(order["mount_file"]), re.MULTILINE)
+    former = bound.group(1) if bound else order["service_directory"]
+    has_moved = os.path.realpath(former) != data and os.path.exists(os.path.join(former, order["key_name"]))
+
+    # The inventory may have dropped a data_directory that is still bound to the default one.
+    own = [place for place in mounted if not (bound and place == order["service_directory"])]
+    return {
+        "mount_point": max(filter(contains_data, own), key=len, default="/"),
+        "mounted": mounted,
+        "unmounted": [place for place in listed if contains_data(place) and place not in mounted],
+        "write_error": _write_error(_nearest_directory(data)),
+        "names": sorted(os.listdir(data))[:1000] if os.path.isdir(data) else [],
+        "foreign_owner": _foreign_owner(os.path.join(data, order["key_name"])),
+        "former_directory": former if has_moved else "",
+    }
+
+
+def _unescape(path: str) -> str:
+    return re.sub(r"\\([0-7]{3})", lambda found: chr(int(found.group(1), 8)), path)
+
+
+def _nearest_directory(path: str) -> str:
+    """Return the path or its nearest ancestor that exists."""
+    while not os.path.exists(path):
+        path = os.path.dirname(path)
+    return path
+
+
+def _write_error(directory: str) -> str:
+    """Return why no file can be created in a directory, or "". A full disk is a fact of its own."""
+    try:
+        tempfile.TemporaryFile(dir=directory).close()
+    except OSError as error:
+        return "" if error.errno == errno.ENOSPC else error.strerror or str(error)
+    return ""
+
+
+def _execution_error(directory: str) -> str:
+    return "its file system is mounted with noexec" if os.statvfs(directory).f_flag & os.ST_NOEXEC else ""
+
+
+def _foreign_owner(file: str) -> int | None:
+    """Return the ID of a file's owner, unless that is the service's user, or either does not exist."""
+    user_id = _output("id", "--user", "boreal")
+    if not (user_id and os.path.exists(file)):
+        return None
+    owner_id = os.stat(file).st_uid
+    return None if owner_id == int(user_id) else owner_id
 
 
 def check_connectivity(order: dict[str, Any]) -> dict[str, str]:
@@ -119,15 +182,19 @@ def _loads(library: str) -> bool:
 
 
 def _synchronization_ms(directory: str) -> float:
-    """Return the median fsync latency of a 4 kB write."""
+    """Return the median fsync latency of a 4 kB write, or 0 on a full disk."""
     taken = []
-    with tempfile.TemporaryFile(dir=directory) as file:
-        for _ in range(SYNCHRONIZATIONS):
-            file.write(b"x" * 4096)
-            file.flush()
-            began = time.perf_counter()
-            os.fdatasync(file.fileno())
-            taken.append(time.perf_counter() - began)
+    try:
+        with tempfile.TemporaryFile(dir=directory, buffering=0) as file:
+            for _ in range(SYNCHRONIZATIONS):
+                file.write(b"x" * 4096)
+                began = time.perf_counter()
+                os.fdatasync(file.fileno())
+                taken.append(time.perf_counter() - began)
+    except OSError as error:
+        if error.errno != errno.ENOSPC:
+            raise
+        return 0.0
     return round(1000 * statistics.median(taken), 2)
 
 
@@ -150,7 +217,7 @@ def _text(path: str) -> str:
     try:
         with open(path, encoding="utf-8") as file:
             return file.read()
-    except FileNotFoundError:
+    except (FileNotFoundError, NotADirectoryError):
         return ""
 
 

@@ -90,6 +90,8 @@ class Remote:
             failure = RemoteError(f"{self.name}: {said or f'{script.splitlines()[0]}: exit status {done.returncode}'}")
             if "Host key verification failed" in said:
                 failure.next_step = f"Run `ssh {self._destination}` once, and check and accept the host's key."
+            elif "python3: not found" in said:
+                failure.next_step = "Install any python3 on the host; on Debian and Ubuntu: apt-get install python3."
             elif done.returncode == _SSH_FAILED:
                 failure.next_step = (
                     f"Check that `ssh {self._destination} sudo true` works without a password. Choose the user, port "

@@ -1,6 +1,6 @@
 """Installs and restarts the hosts of a fleet. The fleet itself decides where the clusters' members are.
 
-    inspect ─▶ unpack ─▶ found the fleet, if no host has ever had one ─▶ start the hosts that are down, together
+    inspect ─▶ unpack and try ─▶ found the fleet, if no host has ever had one ─▶ start the hosts that are down, together
             ─▶ restart the others one at a time, each once the fleet reports no problem ─▶ write dsql.env and ca.pem
 
 Each run derives its steps from what it finds on the hosts, so it also finishes an interrupted one. The fleet's key and
@@ -20,12 +20,27 @@ import msgspec
 
 from deploy.control.fleet.absence import DOWN, absence_obstacle
 from deploy.control.fleet.commands import FleetStatus, HostStatus
+from deploy.control.fleet.status import NO_BACKUPS
 from deploy.control.service.client import HostAddress, hosts_variables
 from deploy.control.service.settings import FLEET_KEY_NAME, HOST_NAME_FILE_NAME, ServiceSettings
-from deploy.hosts.checks import Facts, Finding, check_host, fetch_facts
+from deploy.hosts.checks import Facts, check_clock, check_host, fetch_facts
+from deploy.hosts.disks import DROP_IN_FILE, MOUNT_FILE, MOUNT_UNIT, STARTED_VARIABLES_FILE, unit_files
 from deploy.hosts.inventory import CONFIGURATION, DIRECTORY, Inventory
-from deploy.hosts.package import ABOUT, CURRENT, RELEASES, Package, describe, prune_script, unpack_script
+from deploy.hosts.package import (
+    ABOUT,
+    CURRENT,
+    RELEASES,
+    STAGED,
+    Package,
+    describe,
+    discard_script,
+    keep_script,
+    prune_script,
+    unpack_script,
+)
 from deploy.hosts.remote import UNIT, Remote, RemoteError, Remotes, RolloutError
+from deploy.hosts.trial import Finding, TrialOrder
+from deploy.hosts.variables import VARIABLES_FILE, parse_variables
 from deploy.server import client_environment
 from deploy.server.certificates import LocalTls
 from deploy.server.client_environment import ENDPOINT_VARIABLES
@@ -46,16 +61,10 @@ UNFINISHED_FILE = "/opt/boreal/unfinished"
 SOCKET_FILE = "/etc/systemd/system/sockets.target.wants/boreal.socket"
 """Exists on a gateway host of an earlier release, whose node is restarted for clients with the active release."""
 _FIXED_SETTINGS = ("domain", "profile", "region")
-_AS_SERVICE = (
-    f"user=$(systemctl show --property=User --value {UNIT} | grep . || echo root)\n"
-    f'[ -d {DIRECTORY} ] || install -d -m 0700 -o "$user" -g "$user" {DIRECTORY}\n'
-    'cd /; umask 077; runuser -u "$user" --'
-)
-_SERVICE_VARIABLES = """
-[ ! -f /etc/boreal/service.env ] || while IFS= read -r line || [ -n "$line" ]; do
-    case "$line" in [A-Za-z]*=[\\"\\']*) eval "export $line" ;; [A-Za-z]*=*) export "$line" ;; esac
-done < /etc/boreal/service.env
-"""
+_SERVICE_USER = f"user=$(systemctl show --property=User --value {UNIT} | grep . || echo root)"
+_AS_SERVICE = f'{_SERVICE_USER}; cd /; umask 077; runuser -u "$user" --'
+_TRIAL_MODULE = "lib/*/site-packages/deploy/hosts/trial.py"
+_TRIED_SETTINGS = {"backup_target", "kms_key"}
 _START = f"""
 systemctl enable --quiet {UNIT}; systemctl reset-failed {UNIT} 2> /dev/null || true; systemctl start --no-block {UNIT}
 for _ in $(seq {2 * STALLED_SECONDS_MAX}); do
@@ -79,6 +88,7 @@ class Rollout(Remotes):
 
     Attributes:
         backup: A backup target and the text of its key, if the fleet is to be restored and not created.
+        variables: The text of every host's `VARIABLES_FILE`, or None if the hosts keep their own.
     """
 
     def __init__(
@@ -92,6 +102,10 @@ class Rollout(Remotes):
         super().__init__({name: host.ssh or host.address for name, host in inventory.hosts.items()}, sockets)
         self.facts: dict[str, Facts] = {}
         self.backup: tuple[str, str] | None = None
+        self.variables: str | None = None
+        self._directories = {name: inventory.data_directory(name) for name in inventory.hosts}
+        self._variables: dict[str, str] = {}
+        self._staged: set[str] = set()
         self._settings = {name: inventory.service(name) for name in inventory.hosts}
         self._addresses = {name: (each.fleet_host, each.fleet_port) for name, each in self._settings.items()}
         self._texts = inventory.configurations()
@@ -110,7 +124,8 @@ class Rollout(Remotes):
             own = self._settings[remote.name]
             listens = [self._addresses[remote.name], (own.pg_host, own.pg_port), (own.api_host, own.api_port)]
             files = [CONFIGURATION, KEY_FILE, PACKAGE_FILE, UNFINISHED_FILE, SOCKET_FILE]
-            return fetch_facts(remote, DIRECTORY, files, listens)
+            files += [VARIABLES_FILE, STARTED_VARIABLES_FILE, DROP_IN_FILE, MOUNT_FILE]
+            return fetch_facts(remote, self._directories[remote.name], files, listens)
 
         answers, findings = self.each(ask), {}
         self.facts = {name: facts for name, (facts, _) in answers.items()}
@@ -118,6 +133,7 @@ class Rollout(Remotes):
             # A host that is configured without an address is a fleet of one, which founds or joins this fleet.
             if (present := self._present(name)) and not present.get("fleet_host"):
                 facts.files[KEY_FILE] = ""
+            self._variables[name] = facts.files[VARIABLES_FILE] if self.variables is None else self.variables
         self._key = next(filter(None, (facts.files[KEY_FILE] for facts in self.facts.values())), "")
 
         # The package is needed only for an upgrade, and for the hosts that have no release or have not joined yet.
@@ -125,7 +141,9 @@ class Rollout(Remotes):
         packages = dict.fromkeys(needy, describe(self._tarball())) if needy else {}
         for name, (facts, ahead_seconds) in answers.items():
             self._releases[name] = packages[name].name if name in packages else facts.release
-            findings[name] = check_host(self._settings[name], facts, packages.get(name), ahead_seconds)
+            settings, directory = self._settings[name], self._directories[name]
+            findings[name] = check_host(settings, facts, packages.get(name), ahead_seconds, directory)
+            findings[name] += check_clock(facts, self.facts.values())
             findings[name] += map(Finding, self._conflicts(name))
 
             # A running host cannot work with a release of another protocol, so hosts could not be replaced one by one.
@@ -143,6 +161,73 @@ class Rollout(Remotes):
                 findings[name] += unreached
         return findings
 
+    def try_releases(self) -> dict[str, list[Finding]]:
+        """Run each host's planned release with its planned settings and variables, and return the findings by host.
+
+        This follows `inspect_hosts`, and disturbs no running host. `close` removes the packages unless `apply` has run.
+        """
+        lacking = {name for name, facts in self.facts.items() if self._releases[name] not in facts.releases}
+        tarball = self._tarball().read_bytes() if lacking else b""
+
+        def attempt(remote: Remote) -> list[Finding]:
+            release = self._releases[remote.name]
+            try:
+                if remote.name not in lacking:
+                    return self._try_release(remote, f"{RELEASES}/{release}")
+                self._staged.add(remote.name)
+                remote.run(unpack_script(release), tarball)
+                return self._try_release(remote, f"{STAGED}/{release}")
+            except RemoteError as error:
+                reason = str(error).removeprefix(f"{remote.name}: ")
+                return [Finding(f"{release} does not run: {reason}", stops=self._must_start(remote.name))]
+
+        return self.each(attempt)
+
+    def _try_release(self, remote: Remote, release_directory: str) -> list[Finding]:
+        name, settings = remote.name, self._settings[remote.name]
+        try:
+            variables = parse_variables(self._variables[name])
+        except ValueError as error:
+            return [Finding(f"{VARIABLES_FILE}: {error}")]
+
+        order = TrialOrder(self._texts[name], variables, name in self._staged, is_restore=self.backup is not None)
+        script = f"cd {release_directory}; [ ! -f {_TRIAL_MODULE} ] || bin/boreal fleet trial"
+        if not (answer := remote.run(script, msgspec.json.encode(order))):
+            untried = Finding("its release cannot try backup_target and kms_key", stops=False)
+            return [untried] if settings.backup_target or settings.kms_key else []
+        found = msgspec.json.decode(answer, type=list[Finding])
+
+        # An outage of the bucket or the KMS must not prevent other changes of a host that already uses them.
+        is_same = not (self._has_other_variables(name) or _TRIED_SETTINGS.intersection(self._changed(name)))
+        is_known = is_same and bool(self.facts[name].files[KEY_FILE])
+        return [
+            Finding(each.text, stops=False) if is_known and each.text.split()[0] in _TRIED_SETTINGS else each
+            for each in found
+        ]
+
+    def close(self) -> None:
+        """Remove the packages that were only tried, and close the SSH connections."""
+
+        def discard(remote: Remote) -> None:
+            try:
+                remote.run(discard_script())
+            except RemoteError as error:
+                self._say(f"note: could not remove {STAGED}: {error}")
+
+        self.each(discard, self._staged)
+        super().close()
+
+    def warnings(self) -> list[str]:
+        """Return what is unsafe about the inventory's settings."""
+        if lacking := [name for name, each in self._settings.items() if not each.backup_target]:
+            subject = "the fleet" if len(lacking) == len(self._settings) else ", ".join(lacking)
+            return [f"{subject} will have {NO_BACKUPS}"]
+        if not all(
+            each.restore_public_key or each.backup_encrypt_to or each.kms_key for each in self._settings.values()
+        ):
+            return ["the backups are not encrypted; set restore_public_key (docs/guides/backups.md)"]
+        return []
+
     def plan(self) -> dict[str, list[str]]:
         """Describe what `apply` does on each host."""
         plans: dict[str, list[str]] = {}
@@ -153,6 +238,8 @@ class Rollout(Remotes):
             steps = {
                 f"{install} {self._releases[name]}": self._releases[name] != facts.release,
                 f"write {CONFIGURATION}{changed}": bool(self._changed(name)),
+                f"write {VARIABLES_FILE}": self._variables[name] != facts.files[VARIABLES_FILE],
+                f"keep the data in {self._directories[name]}": bool(self._changed_units(name)),
                 "join the fleet" if self._key or plans else founding: not facts.files[KEY_FILE],
                 "restart the service" if facts.is_active else "start the service": self._must_start(name),
             }
@@ -160,13 +247,15 @@ class Rollout(Remotes):
         return plans
 
     def apply(self) -> None:
-        """Carry out the plan, and write the clients' files. Raise RolloutError if the fleet's problems persist."""
+        """Carry out the plan after `try_releases`, and write the clients' files.
+
+        Raises:
+            RolloutError: The fleet's problems persist.
+        """
         first = next(iter(self.remotes))
 
-        # Unpacking comes first, because it disturbs no running host if it fails.
-        if lacking := [name for name, facts in self.facts.items() if self._releases[name] not in facts.releases]:
-            tarball = self._tarball().read_bytes()
-            self.each(lambda remote: remote.run(unpack_script(self._releases[remote.name]), tarball), lacking)
+        self.each(lambda remote: remote.run(keep_script(self._releases[remote.name])), self._staged)
+        self._staged.clear()
 
         self._found_or_continue(first)
         self._start_and_restart(first)
@@ -209,7 +298,7 @@ class Rollout(Remotes):
         for name in sorted(serving, key=lambda each: not self.facts[each].files[UNFINISHED_FILE]):
             if self._must_start(name):
                 self._restart(name)
-            elif self._changed(name):
+            elif self._changed(name) or self._changed_units(name) or self._has_other_file(name):
                 self._write(name, self._texts[name])
 
     def _has_lost_address(self, name: str) -> bool:
@@ -293,7 +382,22 @@ class Rollout(Remotes):
         present, wanted = self._present(name), tomllib.loads(self._texts[name])
         return [key for key in present | wanted if present.get(key) != wanted.get(key)]
 
+    def _changed_units(self, name: str) -> dict[str, str]:
+        """Return the planned contents of those of a host's own unit files that differ, by path."""
+        facts = self.facts[name]
+        wanted = unit_files(self._directories[name], facts.disk, self._settings[name].backup_target)
+        return {path: text for path, text in wanted.items() if text != facts.files[path]}
+
+    def _has_other_file(self, name: str) -> bool:
+        return self._variables[name] != self.facts[name].files[VARIABLES_FILE]
+
+    def _has_other_variables(self, name: str) -> bool:
+        """Check whether a host's service last started with other variables than the planned ones."""
+        return self._variables[name] != self.facts[name].files[STARTED_VARIABLES_FILE]
+
     def _must_start(self, name: str) -> bool:
+        if self._has_other_variables(name):
+            return True
         facts = self.facts[name]
         is_current = facts.release == self._releases[name] and set(self._changed(name)) <= {"fleet_seeds"}
         return not (is_current and facts.is_active and facts.files[KEY_FILE] and not facts.files[UNFINISHED_FILE])
@@ -318,6 +422,7 @@ class Rollout(Remotes):
             self._change(name)
         except (RemoteError, RolloutError) as error:
             self._say(f"{error}\nrolling {name} back to {facts.release}")
+            self._variables[name] = facts.files[STARTED_VARIABLES_FILE] or facts.files[VARIABLES_FILE]
             self._start(name, facts.release, facts.files[CONFIGURATION])
             raise RolloutError(f"{name} was rolled back, and the remaining hosts were not changed") from None
 
@@ -349,15 +454,15 @@ class Rollout(Remotes):
         assert self.backup is not None
         (target, key), run = self.backup, self.remotes[name].run
         command = f"boreal fleet restore {shlex.quote(target)} --key - --config {CONFIGURATION}"
-        run(f"{_SERVICE_VARIABLES}{_AS_SERVICE} true; {command} --keys-only", key.encode())
-        return run(f"{_SERVICE_VARIABLES}{_AS_SERVICE} {command}", key.encode()) if founds else ""
+        run(f"cd /; umask 077; {command} --keys-only", key.encode())
+        return run(f"{_AS_SERVICE} {command}", key.encode()) if founds else ""
 
     def _install(self, name: str, release: str, text: str) -> None:
         """Put a release and a configuration in place, and stop the service."""
         self.remotes[name].run(f"echo {release} > {UNFINISHED_FILE}; {RELEASES}/{release}/bin/activate")
         self._write(name, text)
+        self.remotes[name].run(f"systemctl stop {UNIT}\n{_directory_script(self._directories[name])}")
         self._write_name(name)
-        self.remotes[name].run(f"systemctl stop {UNIT}")
 
     def _write_name(self, name: str) -> None:
         """Give a host its name from the inventory. A running service notices that within a second."""
@@ -365,8 +470,25 @@ class Rollout(Remotes):
         self.remotes[name].run(f"{_AS_SERVICE} sh -ec {shlex.quote(write)}", name.encode())
 
     def _write(self, name: str, text: str) -> None:
-        create = f"install -m 0640 -g boreal /dev/null {CONFIGURATION}.tmp"
-        self.remotes[name].run(f"{create}; {_replace_script(CONFIGURATION, text)}", text.encode())
+        """Write a host's configuration, variables and own unit files, without restarting anything."""
+        remote, files = self.remotes[name], {CONFIGURATION: text}
+        if self._variables[name] or self.variables is not None or self.facts[name].files[VARIABLES_FILE]:
+            files[VARIABLES_FILE] = self._variables[name]  # also if it is the host's own, for the sake of its mode
+        for path, content in files.items():
+            create = f"install -m 0640 -g boreal /dev/null {path}.tmp"
+            remote.run(f"{create}; {_replace_script(path, content)}", content.encode())
+
+        for path, content in self._changed_units(name).items():
+            # The mount of another directory has no data any more, or `disk_problems` would have reported it.
+            unmount = f"systemctl stop '{MOUNT_UNIT}'; " if path == MOUNT_FILE and self._is_moving(name) else ""
+            change = _replace_script(shlex.quote(path), content) if content else f"rm -f {shlex.quote(path)}"
+            remote.run(f"{unmount}{change}; systemctl daemon-reload", content.encode())
+            self.facts[name].files[path] = content
+
+    def _is_moving(self, name: str) -> bool:
+        """Check whether a host has a mount unit for another directory than the planned one."""
+        present = self.facts[name].files[MOUNT_FILE]
+        return bool(present) and f"What={self._directories[name]}\n" not in present
 
     def _drain_predecessors(self, name: str) -> None:
         """Give up on each host that has returned as another one, without waiting for `host_lost_seconds`."""
@@ -430,6 +552,12 @@ class Rollout(Remotes):
 
 def _is_up(status: HostStatus) -> bool:
     return status.state in ("up", "full")
+
+
+def _directory_script(directory: str) -> str:
+    """Return a script that gives a data directory to the service's user, and makes it appear as `DIRECTORY`."""
+    script = f'{_SERVICE_USER}; mkdir -p {directory}; chown "$user:" {directory}; chmod u=rwx,go-rw {directory}'
+    return script if directory == DIRECTORY else f"{script}; systemctl start '{MOUNT_UNIT}'"
 
 
 def _fingerprint(key: str) -> str:

@@ -42,7 +42,7 @@ from deploy.control.fleet.routes import Routes
 from deploy.control.fleet.set_aside import SetAside
 from deploy.control.fleet.state import ADMISSIONS, MEMBERS, Changes, Host, State
 from deploy.control.fleet.state_backup import StateBackup
-from deploy.control.fleet.status import DIFFERENCES, FULL_DISK, IS_READY, WARNINGS, StatusJudge
+from deploy.control.fleet.status import DIFFERENCES, FULL_DISK, IS_READY, WARNINGS, StatusJudge, backup_warnings
 from deploy.control.fleet.takeover import Takeover
 from deploy.control.fleet.tasks import RESTING_SECONDS, Tasks
 from deploy.control.fleet.trust import JOIN_HINT, REMOVED, Trust
@@ -395,6 +395,7 @@ class FleetHost:
         hosts, problems = await self._judge.survey()
         warnings = self._admission.warnings() + self._rotation.warnings() + token_warnings
         awake = sorted({key for presence in self._links.present.values() for key in presence.demanded})
+        warnings += backup_warnings(self._state.hosts.values())
         placements, backup_bytes = list(self._state.placements.values()), self.metering.backups.used_bytes()
         return self._judge.completed(FleetStatus(hosts, placements, awake, problems, warnings, backup_bytes))
 

@@ -31,6 +31,7 @@ from deploy.control.service.maintenance import scrub_problems
 from deploy.control.service.metering import DISK_COPIES
 from deploy.control.service.named_clusters import NAME_TAG
 from deploy.control.service.wake_file import ScrubNote
+from deploy.server.config import is_loopback
 from journal.channel import Kind
 
 WARNINGS = Kind[bool, list[str]]("warnings")
@@ -47,6 +48,7 @@ ELECTION_SECONDS = 3.0
 """For this long a host that has been ready is asked again before it counts as behind."""
 AGREEMENT_SECONDS = 2.0
 _LISTED_MAX = 3
+NO_BACKUPS = "no backups; set backup_target and restore_public_key (docs/guides/backups.md)"
 _UNAVAILABLE, _DEGRADED, _EXPOSED, _MOVING, _OUTDATED = _FINDINGS = (
     "no node can commit",
     "fewer than three voters are up",
@@ -54,6 +56,15 @@ _UNAVAILABLE, _DEGRADED, _EXPOSED, _MOVING, _OUTDATED = _FINDINGS = (
     "members have yet to move",
     "the new release has yet to run",
 )
+
+
+def backup_warnings(hosts: Collection[Host]) -> list[str]:
+    """Return a warning if hosts have no backup target, unless they are only reachable on their own machine."""
+    deployed = [host for host in hosts if not all(map(is_loopback, filter(None, [host.address, host.client_host])))]
+    if not (lacking := [host for host in deployed if not host.backup_target]):
+        return []
+    subject = "the fleet has" if len(lacking) == len(hosts) else f"{len(lacking)} host(s) have"
+    return [f"{subject} {NO_BACKUPS}"]
 
 
 class _Answer(NamedTuple):

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 import click
 import sdnotify
 
+from deploy.hosts.variables import use_service_variables
 from deploy.server import config as configuration
 from deploy.server import logs
 from deploy.server.admin.api import keep_awake
@@ -68,6 +69,7 @@ def open_backup(address: str, recipients: tuple[str, ...] = (), key: Path | None
     from deploy.server.backup.encryption import EncryptingTarget, read_identities
     from deploy.server.backup.target import open_target
 
+    use_service_variables()
     return EncryptingTarget(open_target(address), recipients, read_identities(key))
 
 
@@ -149,6 +151,7 @@ def take(
     from deploy.server.keys.directory import unlock_for_command
 
     directory = node_directory(data, cluster)
+    use_service_variables()  # while the process may still read them
     reachable = lend_to_account(address, directory)
     become_account(directory)
     logs.configure()

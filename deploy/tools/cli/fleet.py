@@ -325,7 +325,9 @@ def restore_host(target: str, key: str, config_file: Path | None, *, keys_only: 
     from deploy.control.fleet.server import prepare_directory
     from deploy.control.fleet.state_backup import read_saved_state
     from deploy.control.service.settings import ServiceSettings
+    from deploy.hosts.variables import use_service_variables
 
+    use_service_variables(with_settings=True)
     settings = load_settings(ServiceSettings, config_file, os.environ, {})
     if settings.fleet_key_file.exists() and not keys_only:
         raise CommandError(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import tempfile
 from contextlib import closing
 from pathlib import Path
@@ -28,7 +29,7 @@ _yes = click.option("--yes", is_flag=True, help="Apply changes without asking fo
 
 def _connect(file: Path, package: Path | None = None) -> Rollout:
     """Connect to the hosts of an inventory until the command ends."""
-    from deploy.hosts.inventory import read_inventory, state_directory
+    from deploy.hosts.inventory import read_inventory, read_variables, state_directory
     from deploy.hosts.package import build
     from deploy.hosts.rollout import Rollout
 
@@ -39,7 +40,9 @@ def _connect(file: Path, package: Path | None = None) -> Rollout:
     def tarball() -> Path:
         return package or build(kept / "packages")
 
-    return keep(closing(Rollout(inventory, sockets, kept, tarball, click.echo)))
+    rollout = keep(closing(Rollout(inventory, sockets, kept, tarball, click.echo)))
+    rollout.variables = read_variables(file)
+    return rollout
 
 
 def _plan(rollout: Rollout, *, upgrade: bool) -> bool:
@@ -52,9 +55,16 @@ def _plan(rollout: Rollout, *, upgrade: bool) -> bool:
         sizes = (f"{facts.memory_bytes / 2**30:.1f} GB", f"{facts.disk_free_bytes / 2**30:.0f} GB")
         found.add_row(name, facts.release if facts.is_active else "–", *sizes, f"{facts.synchronization_ms:g} ms")
     show(found)
+
+    # The trial unpacks packages, which is of no use before the hosts meet the requirements.
+    if not any(finding.stops for sentences in findings.values() for finding in sentences):
+        for name, tried in rollout.try_releases().items():
+            findings[name] += tried
     for name, sentences in findings.items():
         for finding in sentences:
             click.echo(f"{name}: {'' if finding.stops else 'note: '}{finding.text}")
+    for warning in rollout.warnings():
+        click.echo(f"warning: {warning}")
     if any(finding.stops for sentences in findings.values() for finding in sentences):
         raise CommandError("nothing has been changed", "Fix the problems listed above, and run the command again.")
     for name, steps in (plans := rollout.plan()).items():
@@ -68,7 +78,7 @@ def _plan(rollout: Rollout, *, upgrade: bool) -> bool:
 def hosts_check(inventory: Path, package: Path | None) -> None:
     """Check the hosts and show what `deploy` would change.
 
-    This command changes nothing.
+    It runs the package on each host, and tries the backup target and the KMS key from there. It leaves nothing behind.
 
     Exit status: 0 if the hosts can run the inventory; 1 if a reported problem must be fixed first.
     """
@@ -162,4 +172,14 @@ def hosts_package(directory: Path) -> None:
     click.echo(build(directory))
 
 
-COMMANDS = (hosts_check, hosts_deploy, hosts_package, hosts_restore, hosts_upgrade)
+@click.command("trial", hidden=True)
+def hosts_trial() -> None:
+    """Run the checks of `deploy.hosts.trial` on this host. Standard input and output are JSON."""
+    import msgspec
+
+    from deploy.hosts.trial import TrialOrder, run_trial
+
+    click.echo(msgspec.json.encode(run_trial(msgspec.json.decode(sys.stdin.buffer.read(), type=TrialOrder))))
+
+
+COMMANDS = (hosts_check, hosts_deploy, hosts_package, hosts_restore, hosts_trial, hosts_upgrade)

@@ -15,8 +15,10 @@ from msgspec.structs import replace
 from deploy.control.fleet.commands import FleetStatus, HostStatus
 from deploy.control.fleet.identity import found
 from deploy.control.fleet.state import Host, Node, Placement, Slot, State
+from deploy.control.fleet.status import backup_warnings
 from deploy.control.service.settings import ServiceSettings
-from deploy.hosts.inventory import CONFIGURATION, Inventory, read_inventory
+from deploy.hosts.disks import STARTED_VARIABLES_FILE, unit_files
+from deploy.hosts.inventory import CONFIGURATION, DIRECTORY, Inventory, read_inventory, read_variables
 from deploy.hosts.remote import RemoteError, RolloutError
 from deploy.hosts.rollout import (
     FINGERPRINT_NAME,
@@ -27,6 +29,7 @@ from deploy.hosts.rollout import (
     UNFINISHED_FILE,
     Rollout,
 )
+from deploy.hosts.variables import VARIABLES_FILE
 from deploy.server.config import ConfigError, load, load_settings
 from tests.deploy.hosts.test_hosts import BARE, PACKAGE
 
@@ -45,9 +48,11 @@ def inspect(
     facts = {}
     for (name, text), key in zip(read(directory).configurations().items(), keys, strict=True):
         files = {CONFIGURATION: configuration or text, KEY_FILE: key, UNFINISHED_FILE: "", SOCKET_FILE: "", file: "1"}
+        files = defaultdict(str, unit_files(DIRECTORY, BARE.disk, "") | files)
         files[PACKAGE_FILE] = msgspec.json.encode(PACKAGE).decode()
         facts[name] = replace(BARE, is_active=True, release=PACKAGE.name, files=files)
     rollout = Rollout(read(directory, line), directory, directory, lambda: directory, print)
+    rollout.variables = read_variables(directory / "fleet.toml")
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("deploy.hosts.rollout.describe", lambda _: replace(PACKAGE, protocol=protocol))
         patch.setattr("deploy.hosts.rollout.fetch_facts", lambda remote, *_: (facts[remote.name], 0.0))
@@ -76,6 +81,43 @@ def test_what_needs_a_restart(tmp_path: Path) -> None:
     assert "restart the service" in inspect(tmp_path, ["k"] * 3, "settings.awake_max = 5")[1][0]
     assert "restart the service" in inspect(tmp_path, ["k"] * 3, "settings.fleet_port = 5")[1][0]
     assert "profile cannot be changed" in inspect(tmp_path, ["k"] * 3, 'settings.profile = "postgres"')[0]
+
+
+def test_other_variables_than_the_running_ones_need_a_restart(tmp_path: Path) -> None:
+    for file in (VARIABLES_FILE, STARTED_VARIABLES_FILE):  # a host's own file has been added, or deleted
+        assert inspect(tmp_path, ["k"] * 3, file=file) == ("", [["restart the service"]] * 3)
+
+    (tmp_path / "service.env").write_text("AWS_REGION=north\n")
+    assert inspect(tmp_path, ["k"] * 3)[1] == [[f"write {VARIABLES_FILE}", "restart the service"]] * 3
+    (tmp_path / "service.env").write_text("\nexport AWS_SECRET_ACCESS_KEY=secret\n")
+    with pytest.raises(ConfigError, match="service.env: line 2 is not NAME=VALUE, without `export`$"):
+        inspect(tmp_path, ["k"] * 3)
+
+
+def test_the_data_directory(tmp_path: Path) -> None:
+    own = 'hosts.h3 = { address = "10.0.0.3", region = "north", data_directory = "/srv/db/" }'
+    inventory = read(tmp_path, f'settings.data_directory = "/mnt/data"\n{own}')
+    assert [inventory.data_directory(name) for name in ("h0", "h3")] == ["/mnt/data", "/srv/db"]
+    assert inventory.service("h3").data_directory == DIRECTORY
+    for invalid in ("data", "/", "/mnt/a b", "/mnt/../etc", "/mnt/$(id)", f"{DIRECTORY}/inner"):
+        with pytest.raises(ConfigError, match="data_directory must be an absolute path"):
+            read(tmp_path, f'settings.data_directory = "{invalid}"')
+
+
+def test_a_deployed_fleet_warns_without_backups(tmp_path: Path) -> None:
+    def warnings(line: str) -> str:
+        return " ".join(Rollout(read(tmp_path, line), tmp_path, tmp_path, lambda: tmp_path, print).warnings())
+
+    assert "the fleet will have no backups" in warnings("")
+    assert "not encrypted" in warnings(target := 'settings.backup_target = "s3://backups"')
+    assert not warnings(f'{target}\nsettings.restore_public_key = "age1{"q" * 58}"')
+
+    local = Host(name="h", region="north", zone="a", address="127.0.0.1", port=7400, client_host="127.0.0.1")
+    deployed = replace(local, address="10.0.0.1")
+    saved = replace(deployed, backup_target="s3://backups")
+    assert backup_warnings([local] * 3) == backup_warnings([saved] * 3) == []
+    assert backup_warnings([deployed] * 3)[0].startswith("the fleet has no backups")
+    assert backup_warnings([saved, saved, deployed])[0].startswith("1 host(s) have no backups")
 
 
 @pytest.mark.parametrize("failure", ['{"error": "the service does not answer"}', RemoteError("ssh has timed out")])

@@ -14,12 +14,13 @@ from packaging.requirements import Requirement
 
 from deploy.control.service.settings import ServiceSettings
 from deploy.hosts import interpreter, package
-from deploy.hosts.checks import Facts, check_host
+from deploy.hosts.checks import Facts, check_clock, check_host
+from deploy.hosts.disks import DROP_IN_FILE, Disk, unit_files
 from deploy.hosts.package import Package
 from deploy.hosts.remote import Remote, RemoteError
 
 SETTINGS = ServiceSettings(kms_key="file:/run/key", backup_target="s3://backups")
-PACKAGE = Package("0.2.0-new", "0.2.0", "3.11", "x86_64", "2.34")
+PACKAGE = Package("0.2.0-new", "0.2.0", "3.11", "x86_64", "2.34", unpacked_bytes=600 << 20)
 BARE = Facts(
     python="3.11.2",
     interpreters=["3.11"],
@@ -30,7 +31,6 @@ BARE = Facts(
     memory_bytes=8 << 30,
     disk_free_bytes=100 << 30,
     synchronization_ms=1.0,
-    time=0.0,
     clock_is_synchronized=True,
     is_active=False,
     has_data=False,
@@ -40,6 +40,9 @@ BARE = Facts(
     taken={"10.0.1.1:7433": "", "127.0.0.1:8433": "", "10.0.1.1:5433": ""},
     has_ca_certificates=True,
     can_encrypt=True,
+    disk=Disk(mounted=["/"]),
+    releases_free_bytes=1 << 30,
+    releases_error="",
 )
 
 
@@ -60,6 +63,14 @@ BARE = Facts(
         ({"clock_is_synchronized": False}, 0.0, False, "run chrony"),
         ({"can_encrypt": False}, 0.0, True, "tune2fs -O encrypt"),
         ({"has_ca_certificates": False}, 0.0, True, "install ca-certificates"),
+        ({"releases_free_bytes": 1 << 20}, 0.0, True, "needs 600 MB, but only 1 MB"),
+        ({"releases_error": "noexec"}, 0.0, True, "cannot install the package in /opt/boreal/releases: noexec"),
+        ({"disk": Disk(write_error="Read-only file system")}, 0.0, True, "Read-only file system"),
+        ({"disk": Disk(names=["lost+found", "photos"])}, 0.0, True, "has other files, such as photos"),
+        ({"disk": Disk(names=["fleet.key"], foreign_owner=7)}, 0.0, True, "chown -R --from=7 boreal:"),
+        ({"disk": Disk(unmounted=["/var/lib"])}, 0.0, True, "not mounted at /var/lib; mount it"),
+        ({"disk": Disk(former_directory="/mnt/a")}, 0.0, True, "its data is in /mnt/a"),
+        ({"files": unit_files("/mnt/a/b", Disk(mount_point="/mnt/a"), "")}, 0.0, True, f"delete {DROP_IN_FILE}"),
     ],
 )
 def test_host_checks_report_each_problem(
@@ -70,7 +81,22 @@ def test_host_checks_report_each_problem(
     assert words in finding.text
 
 
+@pytest.mark.parametrize(
+    ("bounds", "wrong"),
+    [
+        ([(0, 0.1), (0, 0.1), (3, 3.1)], [2]),
+        ([(9, 9.1), (9, 9.1), (9.3, 9.4)], []),  # only the operator's clock is wrong
+        ([(0, 0.1), (0, 0.1), (0.2, 4)], []),  # a slow reply proves nothing
+        ([(0, 0.1), (0, 0.1), (2, 2.1), (2, 2.1)], [0, 1, 2, 3]),
+    ],
+)
+def test_clocks_are_compared_with_each_other(bounds: list[tuple[float, float]], wrong: list[int]) -> None:
+    hosts = [replace(BARE, clock_ahead_seconds=each) for each in bounds]
+    assert [number for number, each in enumerate(hosts) if check_clock(each, hosts)] == wrong
+
+
 def test_a_good_host() -> None:
+    assert check_host(SETTINGS, replace(BARE, disk=Disk(names=["lost+found"])), PACKAGE, 0.0) == []
     assert check_host(SETTINGS, BARE, PACKAGE, 0.0) == []
     assert check_host(ServiceSettings(), replace(BARE, can_encrypt=False, has_ca_certificates=False), None, 0.0) == []
 
