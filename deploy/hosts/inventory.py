@@ -100,7 +100,7 @@ def read_inventory(file: Path) -> Inventory:
 
 
 def read_variables(file: Path) -> str | None:
-    """Return the text of the service.env beside an inventory, or None if there is none. Raise ConfigError."""
+    """Return the text of the service.env next to an inventory, or None if there is none. Raise ConfigError."""
     try:
         parse_variables(text := file.with_name(VARIABLES_NAME).read_text("utf-8"))
     except FileNotFoundError:

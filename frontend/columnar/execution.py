@@ -197,7 +197,7 @@ class ColumnarPlan(Struct, eq=False):
         if not is_forced and monotonic() < self._paused_until:
             return _refuse(state, f"in its last attempt, {self._pause_reason}")
         if not self._store.is_installed:
-            return _refuse(state, "the extra boreal-db[analytics] was not installed when the node started")
+            return _refuse(state, "the extra `analytics` was not installed when the node started")
         if reader.serializable:
             return _refuse(state, "the transaction is SERIALIZABLE")
         # The rest is planned now. At a cursor's first FETCH, the catalog may have indexes that its snapshot lacks.

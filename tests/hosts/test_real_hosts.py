@@ -99,7 +99,7 @@ def test_check_finds_the_obstacles_and_leaves_nothing_behind(operator: Operator)
     assert [each.run("ls -A /opt") for each in operator.machines.all] == [""] * 3
 
 
-def test_deploy(operator: Operator) -> None:
+def test_the_fleet_is_deployed(operator: Operator) -> None:
     n1, n2, n3 = operator.machines.all
     operator.write_variables()
     assert "warning" not in operator.fleet("deploy")

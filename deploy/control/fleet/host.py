@@ -135,6 +135,7 @@ class FleetHost:
         # Quotas and the bill.
         self.tables: Tables = control
         store.accounts.clusters = state.clusters
+        store.may_encrypt_backups = lambda: all(each.has_backup_keys for each in state.hosts.values())
         self.metering = Metering(settings, store, supervisor, lifecycle, control)
         exchange_usage(state, links, self.metering)
 

@@ -47,6 +47,7 @@ class Host(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         name: Random, and stored in its directory, so that a host that has lost its disk returns as another one.
         is_draining: An operator has asked for its nodes to be moved away.
+        has_backup_keys: It can read backups that are encrypted to an account's key, which release 0.2.0 cannot.
         first_address: The address and port that it had before its first move, or None if it has never moved.
         moved_at: The Unix time of its latest move, or 0. Of two copies of its directory, the later one runs (`moves`).
     """
@@ -63,6 +64,7 @@ class Host(msgspec.Struct, frozen=True, kw_only=True):
     client_host: str = ""
     pg_port: int = 0
     backup_target: str = ""
+    has_backup_keys: bool = False
     first_address: tuple[str, int] | None = None
     moved_at: int = 0
 

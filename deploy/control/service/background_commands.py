@@ -72,6 +72,7 @@ def data_option(store: ClusterStore, cluster: Cluster) -> str:
 async def run_command(store: ClusterStore, cluster: Cluster, *words: str, target: str = "") -> str:
     """Run a command that may use the backup at `target`, and return its output. Raise CommandFailed or OSError."""
     directory, writes = store.directory(cluster.identifier), bool(target) and words[0] != "check"
+    store.provide_backup_key(cluster)
     if store.isolation is not None:  # the broker opens the target for the tenant's process
         words = tuple([word.replace(target, without_secrets(target)) for word in words])
 

@@ -87,7 +87,7 @@ def create_clone(order: CloneOrder) -> RangeSource | None:
 
 def _clone_backup(order: CloneOrder, config: Config) -> RangeSource | None:
     identities = parse_identities(order.secret_key, "restore.key") if order.secret_key else []
-    saved = EncryptingTarget(open_target(order.backup), (), identities)
+    saved = EncryptingTarget(open_target(order.backup), (), identities).with_account_key(Path(order.data_directory))
     if order.share is not None:
         restore_share(saved.with_kms_keys(), config, *order.share)
         return None

@@ -24,6 +24,7 @@ import math
 import os
 import shutil
 import weakref
+from collections.abc import Callable
 from pathlib import Path
 from typing import Annotated, Any, Literal
 
@@ -31,6 +32,7 @@ import msgspec
 
 from deploy.control import machine
 from deploy.control.service.accounts import Accounts
+from deploy.control.service.backup_keys import write_account_key
 from deploy.control.service.isolation import DATA_NAME as DATA_NAME
 from deploy.control.service.isolation import Isolation
 from deploy.control.service.settings import ServiceSettings
@@ -398,9 +400,11 @@ class ClusterStore:
 
     Attributes:
         isolation: None unless the setting `isolate_accounts` is on.
+        may_encrypt_backups: Checks whether all hosts can read a backup that is encrypted to an account's key.
     """
 
     def __init__(self, settings: ServiceSettings) -> None:
+        self.may_encrypt_backups: Callable[[], bool] = lambda: True
         self._settings = settings
         self._root = settings.directory / "clusters"
         self._reserve = settings.directory / "reserve"
@@ -472,6 +476,12 @@ class ClusterStore:
                 for each in settings.webhook_destinations_allowed
             ),
         )
+
+    def provide_backup_key(self, cluster: Cluster) -> None:
+        """Give a process that is about to start the key for the account's backups. This rarely writes."""
+        if self._settings.backup_target or cluster.backup or cluster.ranges:
+            directory, may_encrypt = self.directory(cluster.identifier), self.may_encrypt_backups()
+            write_account_key(self._settings, directory, cluster.owner, may_encrypt=may_encrypt)
 
     async def asleep_seconds(self, identifier: str) -> float:
         """Return for how long a cluster has neither run nor been changed. Both replace files in its directory."""

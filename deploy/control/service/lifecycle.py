@@ -213,6 +213,7 @@ class Lifecycle:
         archive = self._settings.archive_of(origin.backup_folder) if origin else ""
         own, ranges = cluster.membership, cluster.ranges
         isolation, directory = self._store.isolation, self._store.directory(cluster.identifier)
+        self._store.provide_backup_key(cluster)
         secret_key = recipient = ""
         if cluster.is_returning and self._restore_key_file.exists():
             # That key opens the backups of all accounts, so the broker encrypts the objects again for this process.

@@ -39,6 +39,7 @@ from deploy.server.keys.directory import check_access
 from deploy.server.keys.kms import EncryptionError
 from frontend.wire.auth.access_keys import AccessKey, account_of
 from frontend.wire.auth.policies import NO_MEMBERSHIPS, InvalidPolicy, Memberships, is_allowed, parse_policy
+from journal.errors import EXTRAS_HINT
 from journal.process_time import trusted_time
 
 RECEIPTS_MAX = 16
@@ -524,7 +525,7 @@ class Operations:
         if stream.region != settings.region:
             raise invalid(f"streamArn must be in the cluster's region, {settings.region}")
         if importlib.util.find_spec("boto3") is None:
-            raise invalid("streams need the package boto3: install the service with the extra `kinesis`", "other")
+            raise invalid(f"streams need the extra `kinesis`, which the service lacks. {EXTRAS_HINT}", "other")
         if len(cluster.streams) >= STREAMS_MAX:
             raise over_quota(cluster.identifier, "streams_max", f"a cluster can have at most {STREAMS_MAX} streams")
         return replace(cluster, streams=(*cluster.streams, stream), last_stream_number=stream.number), response

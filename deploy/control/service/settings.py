@@ -134,7 +134,8 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
         backup_region: The region in which `backup_target` stores its objects, for `region_sets`. Empty means
             `AWS_REGION` for a bucket on AWS, and otherwise that it may be that of any host with the same target.
         restore_public_key: A public key from `boreal data backup key`. Its secret key can restore the whole fleet, also
-            after `boreal fleet rotate`. Without it, a restore needs the latest `fleet.key`.
+            after `boreal fleet rotate`. It also turns on the encryption of the clusters' backups. Without it, a restore
+            needs the latest `fleet.key`.
         verify_seconds: Interval at which the files of sleeping clusters are verified. 0 turns it off.
         idle_status_seconds: GetCluster reports a cluster as IDLE after it has slept for this long without a change.
         fleet_host, fleet_port: Address or host name, and port, at which the other hosts of a fleet reach this one.

@@ -687,6 +687,7 @@ class Supervisor:
             key_numbers = (node.node_id if node.members else start.number,)
 
         try:
+            self._store.provide_backup_key(record)
             if (isolation := self._store.isolation) is not None:
                 is_system = record.identifier == SYSTEM
                 config = isolation.node_config(start.config, self._peer_endpoints(record), is_system=is_system)

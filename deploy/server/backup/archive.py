@@ -41,4 +41,4 @@ def open_archive(config: Config, *, decrypts: bool = True) -> EncryptingTarget:
     """Open a node's archive. Raise BackupError, or EncryptionError if it `decrypts` and the KMS refuses."""
     target = EncryptingTarget(open_target(config.archive.archive, is_archive=True), config.archive.archive_encrypt_to)
     target.folder = Path(config.node.data_directory)
-    return target.with_kms_keys() if decrypts else target
+    return target.with_kms_keys().with_account_key(target.folder) if decrypts else target

@@ -41,6 +41,7 @@ from deploy.server.admin.api import (
     keep_awake,
     read_control_file,
 )
+from deploy.server.backup.account_key import account_key_of
 from deploy.server.backup.checks import Check, read_check
 from deploy.server.backup.encryption import KEYS, SUFFIX, EncryptingTarget
 from deploy.server.backup.journal_reader import BEHIND_SECONDS_MAX, JournalReader, RecordBoundary
@@ -142,7 +143,7 @@ class BackupWriter:
     Attributes:
         kms_keys: For an encrypted directory, the KMS keys that protected the target when it was last listed.
         is_passive: It only observes a target that another member writes to.
-        is_readable: The target is not encrypted, or has its key wrapped by a KMS.
+        is_readable: The target is not encrypted, has its key wrapped by a KMS, or is encrypted to the account's key.
         base_after_ns: A base snapshot is due unless one was begun after this Unix time.
         range_progress: The progress of a base snapshot by range.
         has_written: It has written a segment since it last listed the target.
@@ -207,6 +208,7 @@ class BackupWriter:
             recipients = self.target.recipients
             if not recipients and (uri := kms_key_of(self.directory)):
                 recipients = (self.target.add_kms_key(uri),)
+            recipients = recipients or self._default_recipients()
             _put_mark(self.target, Mark(FORMAT, database, recipients, self._reader.timelines()))
         elif mark.database != database:
             raise OtherHistory(
@@ -240,7 +242,8 @@ class BackupWriter:
     def _agree_on_recipients(self, items: Sequence[Item]) -> None:
         """Adopt the encryption keys recorded in the target, or record ours if it has none.
 
-        An encrypted data directory gets no plain backup: without other keys, its KMS key wraps a new one.
+        An encrypted data directory gets no plain backup: without other keys, its KMS key wraps a new one. A fleet's
+        default keys come last, and give place to either kind later, because those keep the fleet's own key out.
 
         Raises:
             OtherRecipients: The given keys differ from the recorded ones, or the target is encrypted and no keys are
@@ -250,6 +253,15 @@ class BackupWriter:
         target, mark = self.target, decode_mark(self.target)
         if (mark.database, mark.timelines) != (self._database, self._timelines):
             raise OtherHistory(f"{target} has been replaced with the backup of another database")
+
+        has_own_keys = bool(self._given_recipients or kms_key_of(self.directory))
+        if has_own_keys and self._has_account_key(mark.recipients):
+            if not self.is_passive:
+                recipients = self._given_recipients or (target.add_kms_key(kms_key_of(self.directory)),)
+                _put_mark(target, mark := msgspec.structs.replace(mark, recipients=recipients))
+            target.recipients = mark.recipients
+            return
+
         if mark.recipients and self._given_recipients not in ((), mark.recipients):
             raise OtherRecipients(
                 f"{target} is encrypted to {', '.join(mark.recipients)}: give exactly these keys with --encrypt-to, "
@@ -259,6 +271,9 @@ class BackupWriter:
             target.recipients = mark.recipients
         elif target.recipients:
             _put_mark(target, msgspec.structs.replace(mark, recipients=target.recipients))
+        elif not has_own_keys and (recipients := self._default_recipients()):
+            _put_mark(target, msgspec.structs.replace(mark, recipients=recipients))
+            target.recipients = recipients
         elif any(item.name.endswith(SUFFIX) for item in items) and not (
             kms_key_of(self.directory) and target.items(KEYS)
         ):
@@ -269,6 +284,15 @@ class BackupWriter:
             recipients = (target.add_kms_key(uri),)
             _put_mark(target, msgspec.structs.replace(mark, recipients=recipients))
             target.recipients = recipients
+
+    def _default_recipients(self) -> tuple[str, ...]:
+        """Return the keys to which a fleet encrypts this backup if it has no others."""
+        key = account_key_of(self.directory)
+        return () if key is None else key.recipients_for(str(self.target))
+
+    def _has_account_key(self, recipients: Sequence[str]) -> bool:
+        key = account_key_of(self.directory) if recipients else None
+        return key is not None and key.public_key in recipients
 
     @property
     def newest(self) -> Segment | None:
@@ -431,7 +455,7 @@ class BackupWriter:
         self._agree_on_recipients(items)
         self._require_one_history()
         self.kms_keys = target.kms_keys() if kms_key_of(self.directory) else ()
-        self.is_readable = bool(self.kms_keys) or not target.recipients
+        self.is_readable = bool(self.kms_keys) or not target.recipients or self._has_account_key(target.recipients)
         self.listed_at, self.has_written = time.monotonic(), False
         self._gaps, self._wrong_times = lost_events(self.listing), []  # the target may have lost those too
 

@@ -4,6 +4,7 @@
     restore  needs the secret key (AGE-SECRET-KEY-1…), which need not be on any node until then
 
 For a node that has a KMS key, the secret key is in the target, wrapped by that key: `keys/PUBLIC_KEY.json`.
+A fleet has a key for each account (`deploy.server.backup.account_key`).
 
 Each object can also be read with `age --decrypt`. Names and manifests are not encrypted, and reveal positions, times
 and sizes. Objects are encrypted and decrypted as streams, so temporary files only ever hold ciphertext.
@@ -11,7 +12,9 @@ and sizes. Objects are encrypted and decrypted as streams, so temporary files on
 
 from __future__ import annotations
 
+import copy
 import hashlib
+import importlib.util
 import io
 import os
 import re
@@ -24,7 +27,8 @@ from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Any, BinaryIO, cast
 
-from deploy.server.backup.target import BackupError, Item, Missing, Target, Unreadable, temporary_file
+from deploy.server.backup.account_key import account_key_of
+from deploy.server.backup.target import BackupError, Item, Missing, MissingExtra, Target, Unreadable, temporary_file
 from deploy.server.backup.threads import finish
 from deploy.server.keys import kms
 from journal.system import anonymous_file
@@ -49,7 +53,7 @@ def _age() -> Any:
     try:
         import pyrage
     except ImportError as error:
-        raise BackupError("encryption requires a package that is not installed: pip install pyrage") from error
+        raise MissingExtra("encryption needs the extra `backup`, which is not installed") from error
     return pyrage
 
 
@@ -230,6 +234,18 @@ class EncryptingTarget:
         opened = EncryptingTarget(self._target, self.recipients, [*self._identities, *identities])
         opened.folder = self.folder
         return opened
+
+    def with_secret_keys(self, texts: Iterable[str]) -> EncryptingTarget:
+        """Return a target that can also decrypt with these keys. Raise BackupError if one is invalid."""
+        opened = copy.copy(self)
+        opened._identities = [*self._identities, *(each for text in texts for each in parse_identities(text, "a key"))]
+        return opened
+
+    def with_account_key(self, path: Path) -> EncryptingTarget:
+        """Return a target that can also decrypt what a fleet has encrypted for the cluster that contains `path`."""
+        # Every cluster with backups has the key, also in a fleet that encrypts nothing and lacks the library.
+        key = account_key_of(path) if importlib.util.find_spec("pyrage") else None
+        return self if key is None else self.with_secret_keys([key.secret_key])
 
     def rewrap_keys(self, uri: str = "") -> str:
         """Wrap the stored keys with the newest version of their KMS key, or with `uri`, and return that key's URI."""

@@ -30,9 +30,8 @@ from storage.view import Frontier, StorageView
 
 def fetch_base(address: str, bounds: Bounds, path: Path, first: int, last: int) -> Frontier:
     """Call `rebuild_view` for the archive at an address. This is a `deploy.server.data.view_consumer.FetchBase`."""
-    return rebuild_view(
-        EncryptingTarget(open_target(address, is_archive=True)).with_kms_keys(), bounds, path, first, last
-    )
+    target = EncryptingTarget(open_target(address, is_archive=True)).with_kms_keys().with_account_key(path)
+    return rebuild_view(target, bounds, path, first, last)
 
 
 def rebuild_view(

@@ -30,7 +30,7 @@ from deploy.server.backup.status_file import without_secrets
 from journal import system
 from journal.disk_files import DISK_FULL
 from journal.durable_files import fsync_directory
-from journal.errors import BorealError, CorruptData
+from journal.errors import EXTRAS_HINT, BorealError, CorruptData
 
 if TYPE_CHECKING:
     from obstore.store import ObjectStore
@@ -60,6 +60,12 @@ class BackupError(BorealError):
     """The backup does not exist, or cannot be written, read or used. The message names the object."""
 
     sqlstate = "58030"
+
+
+class MissingExtra(BackupError):
+    """Buckets and encryption need the extra `backup`, which is not installed."""
+
+    next_step = EXTRAS_HINT
 
 
 class _Blame:
@@ -297,7 +303,7 @@ class BucketTarget:
         try:
             import obstore
         except ImportError as error:
-            raise BackupError(f"{address} requires the extra boreal-db[backup], which is not installed") from error
+            raise MissingExtra(f"{address} needs the extra `backup`, which is not installed") from error
         self._obstore = obstore
         self._url = url
         self._bytes_per_second = FIRST_BYTES_PER_SECOND

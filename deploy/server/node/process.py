@@ -19,6 +19,7 @@ from deploy.server.config import Config, ConfigError, EncryptionSettings
 from deploy.server.debug import stacks
 from deploy.server.keys.fscrypt import read_wrapped_key
 from journal import system
+from journal.errors import EXTRAS_HINT
 from storage import optimizations
 
 if TYPE_CHECKING:
@@ -59,7 +60,7 @@ def load_tracing() -> type[TraceExporter] | None:
         try:
             from deploy.server.monitoring.traces import TraceExporter
         except ModuleNotFoundError:
-            problem = "they need `pip install 'boreal-db[traces]'`"
+            problem = f"they need the extra `traces`, which is not installed. {EXTRAS_HINT}"
         else:
             return TraceExporter
     logging.getLogger(__name__).warning("no traces are sent: %s", problem)

@@ -11,7 +11,7 @@ from click.core import ParameterSource
 from deploy.tools.cli.backup import progress_bars
 from deploy.tools.cli.errors import CommandError
 from deploy.tools.cli.options import option
-from deploy.tools.cli.sql import connection_options, find_target, is_cluster_name
+from deploy.tools.cli.sql import connection_options, find_target
 
 _SLOT = "Once an import has started, the source keeps WAL for it until --cut-over or --abort."
 
@@ -68,15 +68,13 @@ def import_database(
     _refuse_passwords("source", source)
     _refuse_passwords("into", into or "")
     node = find_target([] if into is None else [into], is_dsql_only=True, **connection)
-    if node.others and not (connection["cluster"] or (into and is_cluster_name(into))):
-        raise click.UsageError("name only one host in --into")
+
     # Empty values are passed too, or libpq would take those of the source from the environment.
-    names = "host", "hostaddr", "port", "user", "sslmode", "sslrootcert", "sslcert", "sslkey", "options"
+    unset = dict.fromkeys(("hostaddr", "sslrootcert", "sslcert", "sslkey", "options"), "")
+    login = unset | node.libpq_parameters() | {"user": node.user, "dbname": node.database}
     options = run.Options(
         source=source,
-        target=make_conninfo(
-            "", dbname=node.database, password=node.find_password(), **{name: getattr(node, name) for name in names}
-        ),
+        target=make_conninfo("", password=node.find_password(), **login),
         pg_dump=pg_dump,
         batch_bytes=batch_kb * 1024,
         cuts_over=cut_over,

@@ -392,7 +392,7 @@ def verify(
         if cluster:
             from deploy.server.backup.verify_cluster import verify_cluster
 
-            target = open_backup(address, key=key).with_kms_keys() if address else None
+            target = open_backup(address, key=key).with_kms_keys().with_account_key(directory) if address else None
             report = verify_cluster(directory, target, checks_tables=tables, progress=partial(click.echo, err=True))
         elif is_storage_node(directory):
             report = verify_storage_node(directory)

@@ -210,15 +210,19 @@ def restore_cluster(
     A backup has no profile, name or owner's password. For a cluster from `boreal cluster create`, add
     `--profile postgres`, and then run `boreal cluster url ID --new-password`.
     """
+    from deploy.control.service.backup_keys import secret_keys_for
     from deploy.control.service.client import ServiceClient
     from deploy.control.service.restores import Request, restoring
     from deploy.control.service.settings import ServiceSettings
+    from deploy.server.backup.create import read_mark
     from deploy.server.backup.planning import RestorePoint, parse_restore_point
     from deploy.server.backup.restore import restore
 
     point = parse_restore_point(at) if at else RestorePoint()
     client = ServiceClient.find(data := data or ServiceSettings().directory)
     backup = open_backup(target, key=key).with_kms_keys()
+    if key is None and (mark := read_mark(backup)) is not None and mark.recipients:
+        backup = backup.with_secret_keys(secret_keys_for(ServiceSettings(data_directory=str(data)), mark.recipients))
     request = Request(
         client.key_id, peers, witness_region, profile or "", kms_key or min(backup.kms_keys(), default="")
     )
@@ -480,7 +484,9 @@ def _show_urls(urls: Response) -> None:
     click.echo(urls["url"])
     if sys.stdout.isatty():
         if urls["singleHostUrl"] != urls["url"]:
-            click.echo(f"\nOne host, without failover (node-postgres, dj-database-url):\n{urls['singleHostUrl']}")
+            click.echo(
+                f"\nOne host, without failover (node-postgres, lib/pq, PHP, dj-database-url):\n{urls['singleHostUrl']}"
+            )
         click.echo(f"\nJDBC:\n{urls['jdbcUrl']}")
     if seconds := urls["expiresInSeconds"]:
         click.echo(f"The cluster has no password, so the URL has a token for {seconds // 60} minutes.", err=True)
@@ -553,7 +559,13 @@ def _create(
         raise CommandError(f"cluster {name} is {found['status']}", f"Watch it with `boreal cluster show {name}`.")
     third = f", with a witness in {found['witnessRegion']}" if found["witnessRegion"] else ""
     click.echo(f"Created {name} in {_summary(found)['regions']}{third}.", err=True)
-    return found | client.call("GetClusterUrl", name=identifier)
+
+    # A terminal gets the other form itself. In a log, it would be a further copy of the password.
+    urls = client.call("GetClusterUrl", name=identifier)
+    if urls["singleHostUrl"] != urls["url"] and not sys.stdout.isatty():
+        command = f"boreal cluster url {name} --single-host"
+        click.echo(f"For drivers that take only one host (node-postgres, lib/pq, PHP), run `{command}`.", err=True)
+    return found | urls
 
 
 @_named("create", _show_urls)

@@ -22,6 +22,8 @@ from deploy.control.fleet.state import Node
 from deploy.control.service import clone_process
 from deploy.control.service.clone_process import create_clone
 from deploy.control.service.clusters import CloneOrder
+from deploy.server.backup.encryption import new_key
+from deploy.server.backup.listing import EVENTS, FILES
 from tests.deploy.control.fleet import test_growth
 from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST
 from tests.simulation.fleet import faults, programs
@@ -122,15 +124,19 @@ def test_faults_of_a_grown_cluster() -> None:
         shop.check_shrunk()
 
 
+@pytest.mark.parametrize("key", ["kms_key", "restore_public_key"])
 @simulated
-def test_a_new_branch_of_a_large_encrypted_cluster_is_branched() -> None:
-    settings = {"backup_target": BUCKET_URL, "kms_key": KMS_KEY, "gateways_max": 1, "storage_nodes_max": 2}
+def test_a_new_branch_of_a_large_encrypted_cluster_is_branched(key: str) -> None:
+    settings = {"backup_target": BUCKET_URL, "gateways_max": 1, "storage_nodes_max": 2}
+    settings[key] = KMS_KEY if key == "kms_key" else new_key()[1]
     with Fleet(*[EAST] * 3, idle_seconds=2, profile="postgres", **settings) as fleet:
         _convert(fleet, cluster := _convertible_cluster(fleet), "ranged")
         for _ in range(2):
             cluster = fleet.branch(cluster)
             fleet.client().get_waiter("cluster_active").wait(identifier=cluster["identifier"], WaiterConfig=PATIENTLY)
         assert fleet.run(0, cluster, "SELECT count(*) FROM bulk") == [(300,)]
+        for folder in (EVENTS, FILES):
+            assert {each.suffix for each in (fleet.root / "backups").rglob(f"{folder}/*") if each.is_file()} == {".age"}
 
 
 def _convertible_cluster(fleet: Fleet) -> dict[str, Any]:

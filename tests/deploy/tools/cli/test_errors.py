@@ -23,6 +23,7 @@ import click
 import pytest
 from click.testing import CliRunner
 
+import deploy
 from deploy.server.certificates import make_authority
 from deploy.server.config import ConfigError
 from deploy.server.data_directory import lock
@@ -30,6 +31,7 @@ from deploy.tools.cli import discovery
 from deploy.tools.cli.main import main
 from deploy.tools.cli.reference import all_commands
 from deploy.tools.cli.target import Target
+from journal.errors import EXTRAS_HINT
 from tests.deploy.tools.cli.terminal import paste
 from tests.local_cluster import LocalCluster
 
@@ -212,7 +214,17 @@ def test_errors_that_a_test_cannot_cause(error: BaseException, expected: str, mo
 
 def test_a_missing_extra(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "pyrage", None)
-    assert "pip install pyrage" in failure("data backup key new")
+    monkeypatch.setitem(sys.modules, "obstore", None)
+    for command in ("data backup key new", "data backup list s3://backups"):
+        assert EXTRAS_HINT in failure(command)
+
+
+def test_no_message_advises_to_install_a_package_by_name() -> None:
+    """Boreal is not on PyPI, and pip does not reach the environment of pipx."""
+    root = Path(deploy.__file__).parent.parent
+    files = [file for folder in ("deploy", "frontend", "storage", "journal") for file in (root / folder).rglob("*.py")]
+    advice = re.compile(r"pipx? (install|inject) '?\w|boreal-db\[")
+    assert [file for file in files if advice.search(file.read_text("utf-8"))] == []
 
 
 def test_an_unexpected_error_saves_its_traceback(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

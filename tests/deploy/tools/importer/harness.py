@@ -75,7 +75,8 @@ class Move:
 
     def start(self, *options: str, **variables: str) -> Command:
         source = [] if "IMPORT_SOURCE" in variables else [self.dsn]
-        arguments = [*source, "-p", str(self.node.port), "-d", self.name, *options]
+        target = [] if "--into" in options else ["-p", str(self.node.port), "-d", self.name]
+        arguments = [*source, *target, *options]
         self.commands.append(Command(arguments, variables, self._directory / str(len(self.commands))))
         return self.commands[-1]
 

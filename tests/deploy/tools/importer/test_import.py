@@ -6,6 +6,7 @@ changes in one batch make them while no import is running.
 
 from __future__ import annotations
 
+import socket
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -113,6 +114,15 @@ def test_large_objects(move: Move) -> None:
     query = """SELECT oid, lomowner, lomacl::text, obj_description(oid, 'pg_largeobject'), md5(lo_get(oid))
                FROM pg_largeobject_metadata ORDER BY 1"""
     assert move.target.execute(query).fetchall() == move.source.execute(query).fetchall()
+
+
+def test_the_target_may_have_several_hosts(move: Move) -> None:
+    move.source.execute(SMALL)
+    with socket.socket() as refusing:
+        refusing.bind(("127.0.0.1", 0))
+        hosts = f"127.0.0.1:{refusing.getsockname()[1]},127.0.0.1:{move.node.port}"
+        move.run("--into", f"postgresql://postgres@{hosts}/{move.name}?tcp_user_timeout=5000", "--cut-over")
+    move.assert_equal()
 
 
 def test_report_changes_nothing(move: Move) -> None:
