@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from deploy.control.fleet import first_host, origins
 from deploy.control.fleet.commands import CONFIRM, FORCE_REMOVE
 from deploy.control.fleet.context import HostContext
+from deploy.control.fleet.fencing import require_not_fenced
 from deploy.control.fleet.host_keys import JOIN, HostKey, fingerprint, name_in, peer_certificate
 from deploy.control.fleet.identity import own_host
 from deploy.control.fleet.join_tokens import Grant, JoinTokens, token_id
@@ -70,6 +71,7 @@ async def join(settings: ServiceSettings, token: str) -> None:
     if not (parts := re.fullmatch(r"(\S+):(\d{1,5})/(\w{32})/(\w{32})", token.strip())):
         raise JoinError("this is not a token")
     address, port, expected, secret = parts.groups()
+    require_not_fenced(settings.directory)
 
     # A fleet of one ends when its host joins another. Any other host may only return to the fleet that it had.
     was_alone = first_host.is_alone(settings)

@@ -15,7 +15,8 @@ import msgspec
 from deploy.control.fleet.host_keys import HostKey
 from deploy.control.fleet.identity import read_host
 from deploy.control.fleet.links import Body, Result, Unavailable, call_on, open_endpoint, peer_at
-from deploy.control.fleet.state import Host, Placement
+from deploy.control.fleet.state import Host, Node, Placement
+from deploy.control.service.clusters import Survey
 from deploy.control.service.model import AccountId
 from deploy.control.service.prices import Prices
 from deploy.control.service.wake_file import ScrubNote
@@ -121,6 +122,45 @@ class JoinToken(msgspec.Struct):
     remaining_seconds: int
 
 
+class ClusterPlan(msgspec.Struct, frozen=True):
+    """What a recovery does with the clusters of one placement.
+
+    Attributes:
+        node: The member that continues, or that adds its last commits to `backup` before that is restored.
+        end: The last commit that the cluster will have.
+    """
+
+    key: str
+    label: str
+    outcome: Literal["intact", "continued", "restored", "unfinished", "unavailable"] = "intact"
+    description: str = ""
+    node: Node | None = None
+    backup: str = ""
+    end: Survey = Survey()
+
+
+class RecoveryPlan(msgspec.Struct, frozen=True):
+    """What `boreal fleet recover` will do, as of a version of the state. Without `lost`, it only finishes."""
+
+    coordinator: str
+    id: str
+    version: int
+    lost: list[Host] = []
+    survivors: list[Host] = []
+    clusters: list[ClusterPlan] = []
+    notes: list[str] = []
+    labels: dict[str, str] = {}
+    """How each host is shown, by its ID."""
+
+
+class RecoveryResult(msgspec.Struct, frozen=True):
+    """How many continued clusters serve, a sentence for each that does not, and the labels of those being restored."""
+
+    serving_count: int
+    failures: list[str]
+    restoring: list[str]
+
+
 class Account(msgspec.Struct):
     """What an account uses, and its quotas, by the fields of `Quotas`."""
 
@@ -179,6 +219,10 @@ LIST_HOSTS = reads(Kind[bool, dict[str, str]]("list hosts"))
 LOG = reads(Kind[LogQuery, list[Entry]]("log"))
 BUNDLE = reads(Kind[list[str], list[BundlePart]]("bundle"))
 """Returns a host's part of a support bundle, with its running nodes of these placements, or of all if none is named."""
+PLAN_RECOVERY = reads(Kind[bool, tuple[RecoveryPlan | None]]("plan recovery"))
+"""Returns None until the plan is ready, so the caller repeats it. Only a host that forwards it sends True."""
+RECOVER = changes(Kind[tuple[str, str], tuple[RecoveryResult | None]]("recover"))
+"""Carries out the plan with this `coordinator` and `id`. It is repeated in the same way."""
 
 FORWARD = Kind[tuple[str, str, bytes], bytes]("forward")
 """Has another host carry out an operator's request: (host, name of the kind, body) gives the result, in MessagePack."""

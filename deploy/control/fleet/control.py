@@ -217,6 +217,10 @@ class Control:
         if decide():
             await self.transact(lambda: self.commit(decide()))
 
+    async def adopt(self, rows: list[Row]) -> None:
+        """Take the later rows of a whole state that no other host has sent. Raise Unavailable if it differs."""
+        await self._apply(rows)
+
     async def spread(self) -> list[str]:
         """Wait until the connected hosts have put this copy's version into effect. Return the hosts that have not."""
         version, present = self.state.version, self._links.present

@@ -18,6 +18,7 @@ import msgspec
 
 from deploy.control.fleet import state as control_state
 from deploy.control.fleet.control import Control
+from deploy.control.fleet.fencing import require_not_fenced
 from deploy.control.fleet.host_labels import NAMES
 from deploy.control.fleet.identity import HOST_FILE_NAME, found, read_host
 from deploy.control.fleet.origins import ORIGINS
@@ -53,6 +54,7 @@ async def ensure_fleet(settings: ServiceSettings) -> None:
         ConfigError: The host must join its fleet first, or lacks the `fleet_host` under which the others know it.
     """
     directory = settings.directory
+    require_not_fenced(directory)
     has_key = settings.fleet_key_file.exists()
 
     # A host with seeds may have lost its disk, and must not run a second fleet under the address of the first.

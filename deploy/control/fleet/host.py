@@ -23,6 +23,7 @@ from deploy.control.fleet.context import HostContext
 from deploy.control.fleet.control import Control
 from deploy.control.fleet.diagnostics import Diagnostics
 from deploy.control.fleet.dns_cache import DnsCache
+from deploy.control.fleet.fencing import Fence
 from deploy.control.fleet.growth import Growth
 from deploy.control.fleet.host_keys import JOIN, LINK, PROXY
 from deploy.control.fleet.identity import check_host_key, own_host
@@ -35,6 +36,7 @@ from deploy.control.fleet.operator_api import OperatorApi
 from deploy.control.fleet.placement import drain_obstacle
 from deploy.control.fleet.port import FleetPort
 from deploy.control.fleet.proxy import Proxy
+from deploy.control.fleet.recovery import Recoverer
 from deploy.control.fleet.registry import Registry
 from deploy.control.fleet.repair import Repair
 from deploy.control.fleet.rotation import KeyRotation
@@ -154,6 +156,7 @@ class FleetHost:
         self._set_aside = SetAside(context)
         self._takeover = Takeover(context, orders)
         self._growth = Growth(context, self._repair)
+        self._recoverer, self.fence = Recoverer(context), Fence(context)
 
         # What the API and the backups need from the fleet.
         self._judge = StatusJudge(context, self._repair)
@@ -237,7 +240,8 @@ class FleetHost:
         while state.is_alone and await self._publish():
             pass
 
-        await links.wait_until(lambda: len(links.present) >= min(len(state.hosts), 2), CATCH_UP_SECONDS_MAX)
+        has_peer = links.wait_until(lambda: len(links.present) >= min(len(state.hosts), 2), CATCH_UP_SECONDS_MAX)
+        await asyncio.gather(has_peer, self.fence.check_at_start())
         await links.wait_until(lambda: links.present.keys() >= state.hosts.keys(), CONNECT_SECONDS_MAX)
         seconds_max = CATCH_UP_SECONDS_MAX if name in state.hosts else JOIN_WARNING_SECONDS
         while not await links.wait_until(is_current, seconds_max) and name not in state.hosts:
@@ -397,6 +401,7 @@ class FleetHost:
         warnings = self._admission.warnings() + self._rotation.warnings() + token_warnings
         awake = sorted({key for presence in self._links.present.values() for key in presence.demanded})
         warnings += backup_warnings(self._state.hosts.values())
+        warnings += self._recoverer.warnings()
         placements, backup_bytes = list(self._state.placements.values()), self.metering.backups.used_bytes()
         return self._judge.completed(FleetStatus(hosts, placements, awake, problems, warnings, backup_bytes))
 

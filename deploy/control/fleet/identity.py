@@ -24,6 +24,7 @@ from deploy.control.fleet.state import (
     Admission,
     Changes,
     Host,
+    Row,
     State,
 )
 from deploy.control.fleet.trust import JOIN_HINT, Admissions
@@ -111,10 +112,21 @@ def check_host_key(directory: Path, name: str, state: State) -> None:
     raise refusal
 
 
+def next_generation(state: State) -> int:
+    """Return the first version of a new system cluster, which is above all versions of the earlier ones."""
+    return max(int(machine.wall_seconds()), (state.version >> GENERATION_SHIFT) + 1) << GENERATION_SHIFT
+
+
+async def restamped(state: State, version: int, changes: Changes) -> list[Row]:
+    """Return all rows of a state with some changes, as one commit with this version."""
+    kept = [row._replace(version=version) for row in await state.rows_after(0, "", -1) if row.key != DIGEST_KEY]
+    return kept + state.encode(version, changes)
+
+
 async def found(settings: ServiceSettings, *, is_alone: bool = False) -> None:
     """Make this host the only member of a new system cluster, which starts from the host's copy of the state.
 
-    That creates a fleet, or recovers one whose system cluster is lost. The caller must hold the directory's lock.
+    That creates a fleet, or restores one from its backup. The caller must hold the directory's lock.
 
     Args:
         is_alone: Create a fleet of one, which has no system cluster until a second host joins.
@@ -143,15 +155,14 @@ async def found(settings: ServiceSettings, *, is_alone: bool = False) -> None:
         changes |= {("key", key.id): key for key in keys.all() if key.id not in state.keys}
 
         # All rows get a version of a later generation, so that the other hosts take this state in place of theirs.
-        version = max(int(machine.wall_seconds()), (state.version >> GENERATION_SHIFT) + 1) << GENERATION_SHIFT
+        version = next_generation(state)
         # A fleet of one keeps its generation. It may be an old disk image, whose state must not replace the fleet's.
         if (is_alone or state.is_alone) and not is_new:
             version = max(state.version, Admissions.read(directory).version) + 1
         if not is_alone:
             member_count = state.member_count if SYSTEM in state.placements else MEMBERS
             changes["placement", SYSTEM] = system_placement(version >> GENERATION_SHIFT, host.name, member_count)
-        kept = [row._replace(version=version) for row in await state.rows_after(0, "", -1) if row.key != DIGEST_KEY]
-        await state.apply(kept + state.encode(version, changes))
+        await state.apply(await restamped(state, version, changes))
 
     if is_new:
         pending.rename(settings.fleet_key_file)

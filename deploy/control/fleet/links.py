@@ -15,7 +15,7 @@ from deploy.control import machine
 from deploy.control.fleet.host_keys import LINK, peer_certificate
 from deploy.control.fleet.state import Host, Placement, State
 from deploy.control.fleet.tasks import EXPECTED, Tasks
-from deploy.control.fleet.trust import REMOVED, Admissions
+from deploy.control.fleet.trust import FENCED, REMOVED, Admissions
 from deploy.control.service.node_condition import NodeCondition
 from deploy.control.service.settings import ServiceSettings
 from journal.channel import SILENT_SECONDS, Channel, Endpoint, Kind, Reply
@@ -138,6 +138,8 @@ class Links:
         is_removed: Another host has said that this one has been removed from the fleet.
         successor: The address at which a later copy of this host's directory has taken its place, or None.
         describe: Rewrites the text of each error that a handler raises.
+        on_fenced: Called with a description of a host which has said that a recovery has left this one out.
+        unreachable: The addresses to which the latest attempt to connect has failed.
     """
 
     def __init__(
@@ -159,6 +161,8 @@ class Links:
         self.is_removed = False
         self.successor: Address | None = None
         self.describe: Callable[[str], str] = str
+        self.on_fenced: Callable[[str], None] = lambda _: None
+        self.unreachable: set[Address] = set()
         self.endpoint = open_endpoint(contexts, network)
         self.endpoint.serve(_PRESENCE, self._on_presence)
         self.endpoint.serve(_SUPERSEDED, lambda _, address, __: self.yield_to(address))
@@ -184,7 +188,7 @@ class Links:
     def yield_to(self, successor: Address) -> None:
         """Note that this host has been superseded, so that it stops."""
         self.successor = successor
-        self._notify()
+        self.notify()
 
     def can_run(self, name: str, placement: Placement) -> bool:
         """Check whether a host is up, and its member of a placement is not known to fail."""
@@ -206,7 +210,7 @@ class Links:
             self.present[self.name] = own
             for channel in self._names:
                 channel.send(_PRESENCE, own)
-            self._notify()
+            self.notify()
 
     async def wait_until(self, condition: Callable[[], object], seconds_max: float) -> bool:
         """Wait for a condition on `present`, and return whether it became true in time."""
@@ -288,17 +292,28 @@ class Links:
             if wanted != used or not (is_open or earlier):
                 try:
                     channel, used = await self.endpoint.connect(wanted), wanted
+                    self.unreachable.discard(address)
                     self.close_refused()  # the host may have been removed since the handshake
                     channel.send(_PRESENCE, self.present[self.name])
                     await self._replace(earlier, channel)
                 except ssl.SSLCertVerificationError:
                     self.problem = f"{address[0]}:{address[1]} is not a known host of this fleet"
+                    self._note_unreachable(address)
                 except OSError as error:
                     self.problem = f"{address[0]}:{address[1]}: {error or 'no answer'}"
 
                     # A removed host gets no more rows, so it learns of its removal only from this refusal.
-                    self.is_removed |= f"{self.name} {REMOVED}" in self.problem
+                    if f"{self.name} {FENCED}" in self.problem:
+                        self.on_fenced(f"the host at {address[0]}:{address[1]}")
+                    elif f"{self.name} {REMOVED}" in self.problem:
+                        self.is_removed = True
+                    self._note_unreachable(address)
             await asyncio.sleep(REDIAL_SECONDS)
+
+    def _note_unreachable(self, address: Address) -> None:
+        if address not in self.unreachable:
+            self.unreachable.add(address)
+            self.notify()
 
     def _peer_at(self, address: Address) -> Peer:
         """Return how to reach an address. On a detour, the host's name tells the third host where to forward to."""
@@ -370,9 +385,10 @@ class Links:
 
     def _hosts_changed(self) -> None:
         self.announce(hears=frozenset(self.present))
-        self._notify()
+        self.notify()
 
-    def _notify(self) -> None:
+    def notify(self) -> None:
+        """Run the callbacks and end the waits that a change of `present` would."""
         # Each change has its own event, so that no waiter has to clear one that others still need.
         self._changed.set()
         self._changed = asyncio.Event()

@@ -32,7 +32,7 @@ from deploy.control.service.node_condition import NodeCondition
 from deploy.control.service.recovery_points import POINTS
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.streams import StreamReport
-from deploy.control.service.wake_file import DIFFERS_NAME
+from deploy.control.service.wake_file import DIFFERS_NAME, forget_journal
 from deploy.server.config import MemberSetting
 from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT, AccessKeys
 from journal.channel import Kind
@@ -342,6 +342,9 @@ class LocalNodes:
             old, new = store.get(identifier), wanted.get(identifier)
             if old is None or (new is not None and _address(old) in (None, _address(new))):
                 continue
+            if new is not None and _continues(old, new):
+                await self._continue(old, new)
+                continue
             if placement is not None and _is_unknown(old, placement):
                 raise FileExistsError(f"the recovered fleet does not know the member in {store.directory(identifier)}")
 
@@ -366,11 +369,25 @@ class LocalNodes:
         if not present:
             del self._identifiers[key]
 
+    async def _continue(self, old: Cluster, new: Cluster) -> None:
+        """Give the files of a member that has outlived its majority to the founder of the next journal (`recovery`)."""
+        async with self._store.lock(new.identifier):
+            await self._supervisor.remove(new.identifier)
+            await asyncio.to_thread(forget_journal, self._store.directory(new.identifier))
+            await self._store.save(new := self._with_credentials(None, new))
+        self._lifecycle.follow(old, new)
+
     def _may_have_more(self, old: Cluster, placement: Placement | None) -> bool:
         """Check whether a removed node may have commits that its cluster lacks."""
         directory = self._store.directory(old.identifier)
         if (directory / DIFFERS_NAME).exists():
             return True
+
+        # After a recovery, a witness or a storage node may have what no other node and no backup has.
+        own = old.membership
+        if placement is not None and placement.is_recovered and own is not None and own.journal != placement.journal:
+            return own.role != "gateway" and (directory / DATA_NAME).exists()
+
         # No client has used a clone that has failed, and `State` keeps what a member of the system cluster knew.
         is_needed = placement is not None and bool(placement.nodes) and placement.key != SYSTEM
         return is_needed and (old.membership is None or old.membership.is_member) and (directory / DATA_NAME).exists()
@@ -457,6 +474,7 @@ class LocalNodes:
             conflict_window_seconds=placement.conflict_window_seconds,
             peers=tuple([PeerCluster(each.identifier, each.region, each.policy) for each in group if each != cluster]),
             is_ranged=not node.has_tables if node.slot.role == "full" else placement.layout != "full",
+            survivor_position=placement.survivor_position if node.is_founder and len(voters) == 1 else None,
         )
 
         # The node in charge of jobs delivers the streams of all regions.
@@ -494,6 +512,12 @@ def _has_skipped_members(before: Membership | None, after: Membership | None) ->
     if before is None or after is None:
         return False
     return after.is_founder and len(before.members) == 1 and len(after.members) > 2
+
+
+def _continues(old: Cluster, new: Cluster) -> bool:
+    """Check whether a record is that of a founder which takes over the files of a member of an earlier journal."""
+    before, after = old.membership, new.membership
+    return before is not None and after is not None and after.survivor_position is not None
 
 
 def _is_unknown(record: Cluster, placement: Placement) -> bool:

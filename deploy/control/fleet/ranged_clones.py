@@ -43,7 +43,7 @@ def progress(state: State, links: Links, store: ClusterStore) -> Changes:
 
 def with_storage(placement: Placement, source: RangeSource, capacity: Capacity, replica_count: int) -> Placement | None:
     """Add the storage nodes on which equal shares have the most room. Return None if that is too little."""
-    slot = placement.slots_of("storage")[0]
+    slot = replace(placement.nodes[0].slot, role="storage")
     rooms = {
         name: capacity.disks[name].room_bytes for name in capacity.open if capacity.hosts[name].region == slot.region
     }

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from deploy.control.fleet.context import HostContext
 from deploy.control.fleet.control import DiskFull
+from deploy.control.fleet.fencing import RECOVERIES
 from deploy.control.fleet.links import Unavailable
 from deploy.control.fleet.placement import Capacity, choose, new_placement, with_node, zone_count
 from deploy.control.fleet.state import MEMBERS, Changes, Placement, Slot
@@ -62,8 +63,9 @@ class Registry:
 
     @property
     def regions(self) -> set[str]:
-        """Return the regions that have a host."""
-        return {host.region for host in self._state.hosts.values()}
+        """Return the regions that have a host, or had one before a recovery. Their clients keep their endpoints."""
+        lost = [each.regions for each in self._state.read(RECOVERIES).values()]
+        return {host.region for host in self._state.hosts.values()}.union(*lost)
 
     async def call(self, request: model.Shape, caller: Caller) -> Response:
         """Carry out a request for the caller's region. Raise ApiError if it is refused or there is no quorum."""

@@ -389,11 +389,12 @@ class Repair:
             return {}
 
         # If its members have no tables, it also needs its storage nodes, and a gateway in each region.
-        is_complete = len(placement.voters) >= len(placement.slots)
+        # After a recovery, the clients do not wait for the regions that have no host.
+        is_complete = placement.is_recovered or len(placement.voters) >= len(placement.slots)
         if placement.layout != "full":
-            is_complete &= all(node.state == "member" for node in placement.extras) and all(
-                any(node.slot == slot for node in placement.extras) for slot in placement.slots_of("gateway")
-            )
+            regions = {each.slot.region for each in placement.voters if each.slot.role == "full"}
+            gateways = {each.slot.region for each in placement.extras if each.slot.role == "gateway"}
+            is_complete &= all(each.state == "member" for each in placement.extras) and regions <= gateways
 
         # Only the steward's own record says how the clone has ended. All peers get that result.
         return {

@@ -99,7 +99,8 @@ async def restore(settings: ServiceSettings, address: str, saved: SavedState, sa
     record_action(settings.directory, "RestoreFleet", {"target": recorded_address(address)})
 
 
-def _answers(host: Host) -> bool:
+def answers(host: Host) -> bool:
+    """Check whether a host's fleet port accepts connections."""
     with contextlib.suppress(OSError), machine.connect(host.address, host.port, CONNECT_SECONDS_MAX):
         return True
     return False
@@ -125,8 +126,8 @@ async def _changes(
     threads, restoring = machine.thread_pool(THREADS_MAX), []
     try:
         rivals = [each for each in state.hosts.values() if each.backup_target == settings.backup_address]
-        answers = await asyncio.gather(*[machine.in_thread(threads, _answers, each) for each in rivals])
-        for host, is_running in zip(rivals, answers, strict=True):
+        running = await asyncio.gather(*[machine.in_thread(threads, answers, each) for each in rivals])
+        for host, is_running in zip(rivals, running, strict=True):
             if is_running:
                 raise ConfigError(f"{host.address}:{host.port} still runs: stop it, or set another backup_target here")
 
@@ -151,11 +152,15 @@ def _restored(state: State, placement: Placement, target: str, point: RecoveryPo
     if first.status == "DELETING":
         changes: Changes = {("cluster", each.identifier): None for each in group}
         return changes | {("placement", key): None}, f"{label}: stays deleted"
+
+    # A cluster that was still being restored has no backup of its own yet, and returns from its earlier one.
     addresses = [f"{target}/fleet/{placement.journal}", *([point.address] if point else [])]
     if point is None and first.backup is not None and first.backup.address:
         addresses.append(first.backup.address)
-    ends = {each: _end_us(each) for each in dict.fromkeys(addresses)}
+    ends = {each: backup_end(each)[1] for each in dict.fromkeys(addresses)}
     address, failure = max(ends, key=ends.__getitem__), first.failure if first.status == "FAILED" else None
+
+    # Erased rows must not return. A backup that is known to exist is awaited, and a clone must never come back empty.
     if point is not None and (point.status == "EXPIRED" or 0 < ends[address] < point.erased_us):
         failure = Failure("INTERNAL_ERROR", "its backup lacks an erasure")
     elif ends[address]:
@@ -166,30 +171,43 @@ def _restored(state: State, placement: Placement, target: str, point: RecoveryPo
         failure = failure or Failure("INTERNAL_ERROR", "the fleet was lost before this clone had a backup")
     else:
         address, outcome = "", "WARNING: no commit of it was ever backed up, so it will be EMPTY"
+    changes = {("cluster", each.identifier): each for each in returning(group, address, point, failure)}
+    changes["placement", key] = emptied(placement)
+    return changes, f"{label}: {f'WARNING: it is FAILED: {failure.message}' if failure else outcome}"
+
+
+def returning(
+    group: list[Cluster], address: str, point: RecoveryPoint | None, failure: Failure | None
+) -> list[Cluster]:
+    """Return the records of peers that are to be restored from a backup, or that have failed."""
     sources = tuple([replace(each, policy="") for each in sources_of(group)])
-    if point is None and first.backup is not None:
-        sources += first.backup.sources
-    changes, offset = {("placement", key): emptied(placement)}, max(each.last_stream_number for each in group)
-    for each in group:
+    if point is None and group[0].backup is not None:
+        sources += group[0].backup.sources
+
+    records = []
+    for each in with_new_streams(group):
         is_pending = each.status == "PENDING_DELETE" or (each.is_returning and each.backup and each.backup.is_pending)
-        # A restore invalidates the slots of streams, and a new number gives a stream a new one.
+        backup = BackupSource(address, sources, is_pending=bool(is_pending))
+        records.append(replace(each, status="FAILED" if failure else "CREATING", failure=failure, backup=backup))
+    return records
+
+
+def with_new_streams(group: list[Cluster]) -> list[Cluster]:
+    """Give the streams of peers new numbers, and so new slots, because a new timeline invalidates all slots."""
+    offset, records = max(each.last_stream_number for each in group), []
+    for each in group:
         streams = [
             replace(stream, number=stream.number + offset, state=StreamState("CREATING")) if stream.is_live else stream
             for stream in each.streams
         ]
-        changes["cluster", each.identifier] = replace(
-            each,
-            status="FAILED" if failure else "CREATING",
-            failure=failure,
-            backup=BackupSource(address, sources, is_pending=bool(is_pending)),
-            streams=tuple(streams),
-            last_stream_number=2 * offset,
-        )
-    return changes, f"{label}: {f'WARNING: it is FAILED: {failure.message}' if failure else outcome}"
+        records.append(replace(each, streams=tuple(streams), last_stream_number=2 * offset))
+    return records
 
 
-def _end_us(address: str) -> int:
-    return max((each.commit_ts for each in read_listing(open_target(address).items(EVENTS)).segments), default=0)
+def backup_end(address: str) -> tuple[int, int]:
+    """Return the position and the timestamp (µs) of a backup's last commit, or zeros. Raise BackupError."""
+    segments = read_listing(open_target(address).items(EVENTS)).segments
+    return max((each.last for each in segments), default=0), max((each.commit_ts for each in segments), default=0)
 
 
 def _returning(state: State) -> list[Cluster]:
@@ -198,23 +216,25 @@ def _returning(state: State) -> list[Cluster]:
 
 def progress(settings: ServiceSettings, state: State, links: Links, store: ClusterStore) -> Changes:
     """Return the changes by which this host reports on the clusters that it restores, and takes on one more."""
-    if not (returning := _returning(state)):
+    if not (clusters := _returning(state)):
         if state.version:
             settings.restore_key_file.unlink(missing_ok=True)
         return {}
     changes: Changes = {}
     capacity, count, waiting = Capacity.of(state, links), 0, []
-    for cluster in returning:
-        placement, local = state.placements[cluster.placement], store.get(cluster.identifier)
-        if not placement.nodes and cluster.region == settings.region:
-            waiting.append(placement)
-        elif placement.nodes and placement.nodes[0].host == links.name:
-            count += cluster.failure is None
+    for cluster in clusters:
+        placement = state.placements[cluster.placement]
+        if not placement.nodes:
+            # After a recovery, any region with its tables will do, because the others may have no host for long.
+            slots = placement.slots_of("full") if placement.is_recovered else placement.slots[:1]
+            waiting += [(placement, slot) for slot in slots if slot.region == settings.region]
+        elif placement.nodes[0].host == links.name:
+            count, local = count + (cluster.failure is None), store.get(placement.nodes[0].identifier)
             if local is not None and (local.failure is None) != (cluster.failure is None):
                 changes["cluster", cluster.identifier] = replace(cluster, failure=local.failure)
-    for placement in waiting if count < CLONES_MAX and links.name in capacity.open else ():
-        if len(choose(placement, capacity)) >= len(placement.slots):
-            changes["placement", placement.key] = with_node(placement, links.name, placement.slots[0], is_founder=True)
+    for placement, slot in waiting if count < CLONES_MAX and links.name in capacity.open else ():
+        if placement.is_recovered or len(choose(placement, capacity)) >= len(placement.slots):
+            changes["placement", placement.key] = with_node(placement, links.name, slot, is_founder=True)
             break
     return changes
 

@@ -208,8 +208,8 @@ async def serve_host(
             await joined
             await router.run(sockets.pg)
 
-        superseded = spawn(fleet.run_until_superseded())
-        tasks = [stopped, superseded, spawn(route()), spawn(metering.run()), spawn(metering.ledger.run())]
+        superseded, fenced = spawn(fleet.run_until_superseded()), spawn(fleet.fence.run())
+        tasks = [stopped, superseded, fenced, spawn(route()), spawn(metering.run()), spawn(metering.ledger.run())]
         closing.push_async_callback(supervisor.close)
         closing.push_async_callback(lifecycle.stop)
         for cluster in store.all():  # resumes interrupted clones and deletions
@@ -217,10 +217,11 @@ async def serve_host(
 
         # No request is served until the host knows the revocations that it has missed.
         closing.push_async_callback(fleet.leave)
-        await asyncio.wait([joined, *tasks], return_when=asyncio.FIRST_COMPLETED)
+        ended, _ = await asyncio.wait([joined, *tasks], return_when=asyncio.FIRST_COMPLETED)
         if stop.is_set():
             return False
-        (superseded if superseded.done() else joined).result()
+        for task in ended:
+            task.result()
         fleet.on_certificates = reload.set
         reload.set()
 

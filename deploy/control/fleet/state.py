@@ -135,6 +135,8 @@ class Placement(msgspec.Struct, frozen=True):
         layout: Whether its full members have the tables, are giving them up, or have none (`conversion`).
         source: What the founders among its storage nodes restore (`ranged_clones`).
         has_directory: Its single node has had a directory, so a host that lacks that must not create an empty one.
+        is_recovered: The journal replaces one that has lost its majority, and serves before it is replicated.
+        survivor_position: If its founder continues the files of a member of that journal, the position that they have.
     """
 
     journal: str
@@ -148,6 +150,13 @@ class Placement(msgspec.Struct, frozen=True):
     layout: Literal["full", "converting", "ranged"] = "full"
     source: RangeSource | None = None
     has_directory: bool = False
+    is_recovered: bool = False
+    survivor_position: int | None = None
+
+    @property
+    def lacks_redundancy(self) -> bool:
+        """Check whether it has yet to get its voters back after a recovery."""
+        return self.is_recovered and len(self.voters) < len(self.slots)
 
     @property
     def all_nodes(self) -> tuple[Node, ...]:
@@ -191,11 +200,13 @@ class Admission(msgspec.Struct, frozen=True):
 
     Attributes:
         removed_under: Empty, or the ID of the fleet's key at the time when the host lost that right.
+        is_fenced: A recovery has removed it, so it must never serve again (`fencing`).
     """
 
     certificate: bytes = b""
     address: str = ""
     removed_under: str = ""
+    is_fenced: bool = False
 
 
 class Rotation(msgspec.Struct, frozen=True):

@@ -3,7 +3,7 @@
     TARGET/fleet/state/VERSION-FLEET.age     all rows, fleet.key, and the KMS keys that are files
 
 Only the latest object is kept, because an older one would bring back revoked keys. Its name says which fleet owns the
-target. A restored fleet has a new name and may take over its ancestors' targets, after which those write nothing more.
+target. A restored or recovered fleet has a new name and takes over its ancestors' targets, which then write no more.
 
 A fleet of one host neither saves its state nor claims a target. It writes only to the folders of its clusters, whose
 names are random, so a host that replaces a lost one can use the same target.
@@ -23,6 +23,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, PublicFormat
 
 from deploy.control import machine
+from deploy.control.fleet import fencing
 from deploy.control.fleet.context import HostContext
 from deploy.control.fleet.state import Host, Row
 from deploy.control.fleet.tasks import EXPECTED
@@ -226,7 +227,10 @@ class StateBackup:
         own = _backup_key(keys.current).public_key().public_bytes(Encoding.OpenSSH, PublicFormat.OpenSSH).decode()
         recipients = [own, *filter(None, [settings.restore_public_key]), *settings.backup_encrypt_to]
 
+        recoveries = list(state.read(fencing.RECOVERIES).values())
+
         def put() -> list[Item]:
+            fencing.publish(settings.backup_target, recoveries)
             target = EncryptingTarget(open_target(settings.backup_target), recipients)
             target.put_and_compare(name, [zlib.compress(msgspec.msgpack.encode(saved), 1)])
             try:

@@ -49,8 +49,9 @@ ELECTION_SECONDS = 3.0
 AGREEMENT_SECONDS = 2.0
 _LISTED_MAX = 3
 NO_BACKUPS = "no backups; set backup_target and restore_public_key (docs/guides/backups.md)"
-_UNAVAILABLE, _DEGRADED, _EXPOSED, _MOVING, _OUTDATED = _FINDINGS = (
+_UNAVAILABLE, _UNREPLICATED, _DEGRADED, _EXPOSED, _MOVING, _OUTDATED = _FINDINGS = (
     "no node can commit",
+    "there is no redundancy, until hosts replace those that were lost,",
     "fewer than three voters are up",
     "some range is not in two zones",
     "members have yet to move",
@@ -368,6 +369,8 @@ class StatusJudge:
         state, links = self._state, self._links
         if self._is_unavailable(placement):
             return _UNAVAILABLE
+        if placement.lacks_redundancy:
+            return _UNREPLICATED
 
         # One host promises no replication, even if a second one has come and gone.
         voters_min = 0 if len(state.hosts) == state.member_count == 1 else MEMBERS

@@ -23,6 +23,7 @@ logger = logging.getLogger(__name__)
 
 FILE_NAME = "admissions.json"
 REMOVED = "has been removed from the fleet"
+FENCED = f"{REMOVED} by a recovery"
 JOIN_HINT = "Run `boreal fleet token` on a host of the fleet, and then `boreal fleet join TOKEN` on this one."
 
 
@@ -87,9 +88,9 @@ class Trust:
         if self.certificates.get(name) == certificate:
             return ""
         if (known := self._known.by_name.get(name)) is not None:
-            return (
-                f"host {name} {REMOVED if known.certificate == certificate else 'has another key than it joined with'}"
-            )
+            if known.certificate != certificate:
+                return f"host {name} has another key than it joined with"
+            return f"host {name} {FENCED if known.is_fenced else REMOVED}"
         if issuer_of(certificate) in map(scoped_name, self.certificates.values()):
             return ""  # it has joined later than this copy of the state, through a host that is accepted
         return FULL_STOP if name == LINK else f"host {name} is not in the fleet"

@@ -85,6 +85,7 @@ class Start(msgspec.Struct, frozen=True):
         confinement: None unless accounts are isolated.
         size_bytes: The last known size of the tables. It counts against `limits` until all ranges have reported theirs.
         service_directory: That of the service, to which the node also sends its log.
+        survivor_position: See `Membership`.
     """
 
     config: Config
@@ -102,6 +103,7 @@ class Start(msgspec.Struct, frozen=True):
     detours: Detours = {}
     service_directory: str = ""
     addresses: NodeAddresses = {}
+    survivor_position: int | None = None
 
 
 class Reroute(msgspec.Struct, frozen=True):

@@ -87,6 +87,7 @@ from deploy.server.keys.watch import stop_watching
 from deploy.server.node.gateway_sql import GatewayClient, GatewaySql
 from deploy.server.node.member import Member
 from deploy.server.node.process import unlock_data
+from deploy.server.node.recovery import continue_member
 from deploy.server.node.server import Node
 from frontend.offload.channel import Channel
 from frontend.wire.listener import Listener
@@ -196,6 +197,8 @@ async def _create_node(start: Start, detours: DetourNetwork) -> tuple[Node, Host
     data.mkdir(exist_ok=True)
     await asyncio.to_thread(wait_until_free, data, LOCK_SECONDS_MAX)
     unlock_data(start.config)
+    if start.survivor_position is not None:
+        await asyncio.to_thread(continue_member, start.config, start.survivor_position)
 
     # A socket's path may have 107 bytes, which the data directory's own path often exceeds.
     config = start.config.replace(pg_socket_directory=machine.enter_directory(data))

@@ -87,6 +87,7 @@ class Membership(msgspec.Struct, frozen=True):
         credentials: The contents of `CREDENTIAL_NAMES`, which are valid only among the nodes of this journal.
         issuers: The hosts whose nodes the credentials accept, each with the fingerprint of its certificate.
         is_ranged: The cluster's tables are on storage nodes, and this node is not a member that still has them.
+        survivor_position: Set while it is the only member, and continues the files of a member of an earlier journal.
     """
 
     journal: str
@@ -100,6 +101,7 @@ class Membership(msgspec.Struct, frozen=True):
     peers: tuple[PeerCluster, ...] = ()
     issuers: dict[str, str] = {}
     is_ranged: bool = False
+    survivor_position: int | None = None
 
     @property
     def roles(self) -> tuple[str, ...]:
@@ -216,6 +218,23 @@ class CloneResult(msgspec.Struct, frozen=True):
 
     failure: Failure | None = None
     ranges: RangeSource | None = None
+
+
+class SurveyOrder(msgspec.Struct, frozen=True):
+    """The input of `deploy.control.service.survivor_process`: settings of a member, and a backup to complete or ""."""
+
+    data_directory: str
+    conflict_window_seconds: int
+    transaction_bytes_max: int
+    backup: str = ""
+
+
+class Survey(msgspec.Struct, frozen=True):
+    """The position and the timestamp (µs) of the last commit of a member or a backup, or why they are unknown."""
+
+    position: Annotated[int, msgspec.Meta(ge=0, le=1 << 62)] = 0
+    commit_ts: Annotated[int, msgspec.Meta(ge=0, le=1 << 57)] = 0
+    error: str = ""
 
 
 class Receipt(msgspec.Struct, frozen=True):

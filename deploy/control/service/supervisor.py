@@ -730,6 +730,7 @@ class Supervisor:
             detours=self._detours,
             service_directory=str(self._settings.directory),
             addresses=self._hooks.addresses(record),
+            survivor_position=record.membership.survivor_position if record.membership is not None else None,
         )
 
     async def _follow(self, cluster: _Cluster, process: _Process, record: Cluster) -> None:

@@ -174,6 +174,13 @@ def read_scrub(directory: Path) -> ScrubNote:
     return ScrubNote(read_at, tuple(place for place, flag in flags.items() if flag == b"1"))
 
 
+def forget_journal(directory: Path) -> None:
+    """Delete what a member has noted about a journal that it leaves with its files. Raise OSError on failure."""
+    write_wake_time(directory, 0.0)
+    for name in (HISTORY_NAME, POSITION_NAME, LAG_NAME, ARCHIVE_LAG_NAME):
+        write_note(directory, name, None)
+
+
 def is_unfit(directory: Path) -> bool:
     """Check whether a member has found that it can never run again."""
     return any((directory / name).exists() for name in (DIFFERS_NAME, LOST_NAME))

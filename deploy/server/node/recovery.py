@@ -1,4 +1,7 @@
-"""Turns the data directory of a cluster's member into that of a single node (`boreal node recover`)."""
+"""Turns the data directory of a cluster's member into that of a single node.
+
+`boreal node recover` does that to a copy, and `boreal fleet recover` has each surviving member do it when it starts.
+"""
 
 from __future__ import annotations
 
@@ -15,14 +18,19 @@ from deploy.server.data.view_consumer import BASE_NAME, VIEW_NAME, install_recei
 from deploy.server.data_directory import holder, lock, refuse_unfinished
 from deploy.server.keys.directory import unlock_for_command
 from deploy.server.node.member import replica_settings
+from journal.durable_files import replace_file
 from journal.errors import CorruptData
 from journal.feeds.base_transfer import RECEIVED_FILES_NAME
 from journal.runtime import survivor
 from journal.runtime.host import SystemDisk
+from journal.settings import ReplicaSettings
 from storage.encoding.bounds import ALL_KEYS, NO_KEYS
 from storage.view import StorageView
 
 logger = logging.getLogger(__name__)
+
+CONTINUED_NAME = "continued-as"
+"""The file with the name of the journal that `continue_member` has founded in a directory."""
 
 
 def recover_member(config: Config, confirm: Callable[[str], None]) -> bool:
@@ -50,10 +58,7 @@ def recover_member(config: Config, confirm: Callable[[str], None]) -> bool:
         raise refusal
 
     with lock(directory):
-        refuse_unfinished(directory)
-        has_tables = _has_tables(directory)
-        install_received_base(disk, directory, has_tables=has_tables)
-        settings = replica_settings(config, DiskSpace(directory, None))
+        settings, has_tables = open_member(config)
         position, commit_ts = survivor.survey(disk, settings)
         confirm(f"{directory} has the transactions up to position {position}, {exact_time(commit_ts)}")
 
@@ -62,6 +67,45 @@ def recover_member(config: Config, confirm: Callable[[str], None]) -> bool:
         else:
             survivor.complete_events(disk, settings)
     return has_tables
+
+
+def continue_member(config: Config, position: int) -> None:
+    """Make a full member of an earlier journal the founder of the configured one, unless that has been done.
+
+    Args:
+        position: What its journal was seen to reach. Files that have less are not continued.
+
+    Raises:
+        BorealError, OSError: The directory is in use, is damaged, or has lost transactions.
+    """
+    directory, disk, journal = Path(config.node.data_directory), SystemDisk(), config.node.cluster.encode()
+    marker = directory / CONTINUED_NAME
+    if marker.exists() and marker.read_bytes() == journal:
+        return
+
+    with lock(directory):
+        if (directory / "journal").is_dir():
+            settings, _ = open_member(config)
+            reached, _ = survivor.survey(disk, settings)
+        else:  # A cluster has no files until its first client.
+            settings, reached = None, 0
+        if reached < position:
+            raise CorruptData(f"{directory} ends at position {reached}, but had position {position} at the recovery")
+        if settings is not None:
+            survivor.found_cluster(disk, settings, founders=[])
+
+        # No client is served before this is durable, so repeating the steps above after a crash loses nothing.
+        replace_file(marker, journal)
+    logger.info("continuing from position %d as the only member", reached)
+
+
+def open_member(config: Config) -> tuple[ReplicaSettings, bool]:
+    """Return the settings for a stopped member's journal, and whether it has the tables. The caller holds its lock."""
+    directory = Path(config.node.data_directory)
+    refuse_unfinished(directory)
+    has_tables = _has_tables(directory)
+    install_received_base(SystemDisk(), directory, has_tables=has_tables)
+    return replica_settings(config, DiskSpace(directory, None)), has_tables
 
 
 def _refuse_running_host(directory: Path) -> None:

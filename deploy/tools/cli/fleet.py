@@ -23,7 +23,7 @@ from deploy.tools.cli.fleet_admin import data_option, fleet_admin
 from deploy.tools.cli.options import file_option, json_option
 
 if TYPE_CHECKING:
-    from deploy.control.fleet.commands import FleetStatus
+    from deploy.control.fleet.commands import FleetStatus, RecoveryPlan
     from deploy.control.service.settings import ServiceSettings
 
 ROTATION_SECONDS_MAX = 600.0
@@ -209,19 +209,48 @@ def rotate(data: Path | None, finish: bool, yes: bool) -> None:
 
 
 @fleet.command()
-@_config
-@click.confirmation_option(
-    prompt="Are all remaining hosts running? Changes that only other hosts know will be lost. Continue?"
-)
-def recover(config_file: Path | None) -> None:
-    """Replace a system cluster that has lost two members for good. This host's service must be stopped.
+@_data
+@click.option("--yes", is_flag=True, help="Do not ask for confirmation.")
+def recover(data: Path | None, yes: bool) -> None:
+    """Continue the fleet on the hosts that remain, after it has lost a majority for good.
 
-    The new system cluster starts from the newest state that a running host has. Run this on one host only.
+    All remaining hosts must run. The command shows what each cluster keeps, and asks before it changes anything. Names,
+    URLs, passwords and keys stay valid. The lost hosts never serve again. If it is interrupted, run it again.
     """
-    from deploy.control.fleet import recovery
+    from deploy.control.fleet.commands import PLAN_RECOVERY, RECOVER
 
-    _run_stopped(recovery.recover, _settings(config_file))
-    click.echo("start this host's service, and drain the lost hosts with `boreal fleet drain`")
+    admin = fleet_admin(data)
+    while (plan := admin.ask(PLAN_RECOVERY, False)[0]) is None:
+        click.echo("reading the surviving members", err=True)
+
+    if plan.lost:
+        _show_recovery(plan)
+        if not yes:
+            click.confirm("Give up the lost hosts for good, and continue the fleet without them?", abort=True)
+
+    while (result := admin.ask(RECOVER, (plan.coordinator, plan.id))[0]) is None:
+        click.echo("starting the clusters", err=True)
+    click.echo(f"the fleet has recovered: {result.serving_count} continued cluster(s) serve")
+    if result.restoring:
+        click.echo(f"`boreal status` shows the progress of the restore of {', '.join(result.restoring)}")
+    click.echo("there is no redundancy until you add hosts in the lost regions, for example with `boreal fleet deploy`")
+    if result.failures:
+        raise CommandError("; ".join(result.failures), "See that host's log, and run this command again.")
+
+
+def _show_recovery(plan: RecoveryPlan) -> None:
+    for title, hosts in (("lost", plan.lost), ("remaining", plan.survivors)):
+        shown = [f"{plan.labels[host.name]} ({host.region}, {host.address})" for host in hosts]
+        click.echo(f"{title} hosts: {', '.join(shown)}")
+    for cluster in sorted(plan.clusters, key=lambda each: each.label):
+        click.echo(f"  {cluster.label}: {cluster.description}")
+    for note in plan.notes:
+        click.echo(f"warning: {note}")
+    click.echo(
+        "Later commits are LOST, even if they were acknowledged, and so are changes of the fleet that only the lost\n"
+        "hosts knew. Replication slots end, webhooks are paused, and streams skip what they had not delivered.\n"
+        "If the lost hosts can come back with their disks, wait for them instead: nothing is lost then."
+    )
 
 
 @fleet.command(hidden=True)

@@ -55,7 +55,9 @@ def serve(**given: Any) -> None:
     flags = dict(options)
     config_file, regions, zones, wan = (flags.pop(name) for name in ("config_file", "regions", "zones", "wan"))
     settings = load_settings(ServiceSettings, config_file and Path(config_file), os.environ, flags)
+    from deploy.control.fleet.fencing import Fenced
     from deploy.control.fleet.server import run_service
+    from deploy.server.node.exit_status import EXIT_JOURNAL
 
     def announce(message: str) -> None:
         remember(options, settings.directory)
@@ -75,8 +77,14 @@ def serve(**given: Any) -> None:
         )
     elif zones is not None or wan is not None:
         raise click.UsageError(f"{'--zones' if zones else '--wan'} requires --regions")
-    elif run_service(settings, announce, shows_secret=shows_secret):
-        _start_again()
+    else:
+        try:
+            must_restart = run_service(settings, announce, shows_secret=shows_secret)
+        except Fenced as error:
+            print_error(error)
+            sys.exit(EXIT_JOURNAL)  # systemd does not start it again
+        if must_restart:
+            _start_again()
 
 
 def _start_again() -> NoReturn:

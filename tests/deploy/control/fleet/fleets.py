@@ -125,6 +125,11 @@ class Fleet:
             log_level=self._log_level,
         )
 
+    def start_fenced(self, number: int) -> str:
+        """Start a host that a recovery has given up, wait until it exits for good, and return its output."""
+        ports = ("--pg-port", self._pg_ports[number], "--api-port", 0)
+        return boreal("serve", "--config", self.config(number), *ports, status=2)
+
     def settings(self, number: int) -> ServiceSettings:
         return load_settings(ServiceSettings, self.config(number), {}, {})
 

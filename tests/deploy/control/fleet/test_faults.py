@@ -46,10 +46,8 @@ def test_clusters_outlive_the_system_cluster(tmp_path: Path) -> None:
             multiRegionProperties={"witnessRegion": WEST},
         )
         until(lambda: fleet.hosts_of("system") == {0, 3, 4})
-        fleet.stop(1)
-        assert "nothing to recover" in boreal("fleet", "recover", "--yes", "--config", fleet.config(1), status=1)
-        fleet.start(1)
-        cluster, lost = fleet.client().create_cluster(), [fleet.name(3), fleet.name(4)]
+        assert "nothing to recover" in boreal("fleet", "recover", "--yes", "--data", fleet.data(1), status=1)
+        cluster = fleet.client().create_cluster()
         fleet.kill(*range(5))
         fleet.start(0, 1, 2)
         fleet.run(1, cluster, "CREATE TABLE t AS SELECT 1")
@@ -58,18 +56,16 @@ def test_clusters_outlive_the_system_cluster(tmp_path: Path) -> None:
         fleet.stop(1)
         for file in fleet.data(1).glob("fleet.db*"):  # the others have a newer copy
             file.unlink()
-        boreal("fleet", "recover", "--yes", "--config", fleet.config(1))
         fleet.start(1)
+        assert "left alone" in boreal("fleet", "recover", "--yes", "--data", fleet.data(1))
         point = {"sourceClusterIdentifier": cluster["identifier"], "target": {"timestamp": time.time()}}
-        clone = fleet.client().create_cluster(source={"pointInTime": point})  # although repairs are paused
+        clone = fleet.client().create_cluster(source={"pointInTime": point})
         fleet.client().get_waiter("cluster_active").wait(identifier=clone["identifier"], WaiterConfig=QUICKLY)
-        for name in lost:
-            boreal("fleet", "drain", name, "--data", fleet.data(2))
         fleet.settle()
-        fleet.start(3, 4)  # they have a majority of the old system cluster, and must give it up
-        until(lambda: fleet.hosts_of("system") == {1, 3, 4})
-        assert len(fleet.client(EAST, 4).list_clusters()["clusters"]) == 2
-        assert fleet.run(4, cluster, "TABLE t") == [(1,)]
+        assert "has continued the fleet without" in fleet.start_fenced(3)
+        assert fleet.hosts_of("system") == {0, 1, 2}
+        assert len(fleet.client(EAST, 2).list_clusters()["clusters"]) == 2
+        assert fleet.run(2, cluster, "TABLE t") == [(1,)]
 
 
 def test_a_plain_service_joins_and_its_clones_are_replicated(tmp_path: Path) -> None:
