@@ -22,6 +22,7 @@ from deploy.control.service.prices import Prices
 from deploy.control.service.wake_file import ScrubNote
 from deploy.server.data_directory import holder
 from deploy.server.debug.log_copy import Entry
+from frontend.wire.auth.access_keys import AccessKey, Trust
 from journal.channel import Kind
 
 REFUSED = "FleetRequestRefused"
@@ -184,6 +185,36 @@ class BundlePart(msgspec.Struct):
     error: str = ""
 
 
+class OnBehalf(msgspec.Struct, kw_only=True):
+    """A body whose handler must know who is asking. The API sets `caller` to the ID of the key; on a host it is ""."""
+
+    caller: str = ""
+
+
+class NewKey(OnBehalf):
+    """The arguments of `AccessKeys.create` for a key with random credentials."""
+
+    name: str
+    account: str
+    actions: tuple[str, ...]
+    trust: Trust | None
+
+
+class Successor(OnBehalf):
+    """The credentials that are to take the place of the caller's in a rotation."""
+
+    key_id: str
+    secret: str
+
+
+class ClientFiles(msgspec.Struct):
+    """The fleet's CAs in PEM, without and with the system's, and the fields of each host's `HostAddress`."""
+
+    authorities: bytes
+    bundle: bytes
+    hosts: list[tuple[str, int, int]]
+
+
 ClusterAction = Literal["SuspendCluster", "ResumeCluster", "UnlockCluster", "DeleteCluster"]
 
 STATUS = reads(Kind[bool, FleetStatus]("status"))
@@ -203,10 +234,20 @@ REMOVE = changes(Kind[str, list[str]]("remove"))
 """Ends the admission of a host, and returns the hosts that do not know that yet."""
 FORCE_REMOVE = changes(Kind[str, list[str]]("force remove"))
 """Does the same although there is an `absence_obstacle`."""
-ROTATE = changes(Kind[bool, bool]("rotate"))
+ROTATE = grants(Kind[bool, bool]("rotate"))
 """Starts a rotation of the fleet's key or, with True, ends its overlap."""
+START_ROTATION = changes(Kind[Successor, bool]("start rotation"))
+"""Starts a rotation that gives the caller a new key, unless that exists. Its handler refuses what `grants` would."""
 ROTATION_STAGE = reads(Kind[bool, tuple[str, list[str]]]("rotation stage"))
 """Returns `Rotation.stage`, and the hosts that have not reached it."""
+LIST_KEYS = reads(Kind[bool, list[AccessKey]]("list access keys"))
+"""Returns them without their secrets."""
+CREATE_KEY = grants(Kind[NewKey, tuple[AccessKey, list[str]]]("create access key"))
+REVOKE_KEY = changes(Kind[str, tuple[AccessKey, list[str]]]("revoke access key"))
+"""Both return the key, and the hosts that do not have the change yet."""
+CLIENT_FILES = reads(Kind[bool, ClientFiles]("client files"))
+FLEET_KEY = grants(Kind[OnBehalf, str]("save key"))
+"""Returns the text of fleet.key."""
 LIST_ACCOUNTS = reads(Kind[bool, dict[str, Account]]("list accounts"))
 SET_QUOTAS = changes(Kind[tuple[AccountId, dict[str, int | None]], bool]("set quotas"))
 """Changes some fields of an account's `Quotas`."""

@@ -21,6 +21,7 @@ from deploy.control.fleet.commands import DRAIN, FIND_HOST, PUBLISH, REMOVE, RES
 from deploy.control.fleet.comparison import Comparison, is_ready
 from deploy.control.fleet.context import HostContext
 from deploy.control.fleet.control import Control
+from deploy.control.fleet.credentials import Credentials
 from deploy.control.fleet.diagnostics import Diagnostics
 from deploy.control.fleet.dns_cache import DnsCache
 from deploy.control.fleet.fencing import Fence
@@ -132,7 +133,7 @@ class FleetHost:
         context = HostContext(settings, state, control, links, routes, loads, tasks, store, supervisor)
         self.names = context.names
         links.describe = self.names.in_text
-        links.announce(started_at=machine.wall_seconds())
+        links.announce(started_at=machine.wall_seconds(), api=(settings.api_address, settings.api_port))
 
         # Quotas and the bill.
         self.tables: Tables = control
@@ -168,6 +169,7 @@ class FleetHost:
         self.records: Records = self._registry
         self.guard: Callable[[AwsService], AwsService] = self._registry.guard
         self.operator = OperatorApi(context, self._registry)
+        Credentials(context, admission, self._publish_now)
         AccountRequests(context, self._registry, self.metering)
         Diagnostics(context)
         self.audit_replication: Replication = AuditReplicator(

@@ -66,6 +66,7 @@ class Presence(msgspec.Struct, frozen=True):
         has_been_ready: A status has found all its nodes caught up since it started.
         moved_at: As in `Host`.
         started_at: The Unix time at which it has started, or 0 if its release does not tell.
+        api: Where commands reach its API, or None likewise.
     """
 
     name: str
@@ -95,6 +96,7 @@ class Presence(msgspec.Struct, frozen=True):
     has_been_ready: bool = False
     moved_at: int = 0
     started_at: float = 0.0
+    api: Address | None = None
 
     @property
     def has_space(self) -> bool:

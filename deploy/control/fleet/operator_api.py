@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 from aiohttp import web
 
-from deploy.control.fleet.commands import FORWARD, OPERATOR_REQUESTS, REFUSED, OperatorRequest
+from deploy.control.fleet.commands import FORWARD, OPERATOR_REQUESTS, REFUSED, OnBehalf, OperatorRequest
 from deploy.control.fleet.context import HostContext
 from deploy.control.fleet.links import Unavailable
 from deploy.control.fleet.registry import Registry
@@ -65,10 +65,13 @@ class OperatorApi:
                 f"{key.principal} is not an operator: that takes a user's key in account {DEFAULT_ACCOUNT} with the "
                 f"action {OPERATOR_ACTION}",
             )
+
         # The rotation may be meant to end this very key, which must not obtain a credential that outlasts it.
         if wanted.effect == "grants" and self._registry.is_exposed(key):
             raise ApiError("AccessDeniedException", f"access key {key.id} ends with the rotation that is in progress")
 
+        if isinstance(request.body, OnBehalf):
+            request.body.caller = key.id
         self._tasks.stay_active()
         try:
             return {"result": await self._links.call(self._host(request.host), wanted.kind, request.body)}

@@ -19,16 +19,16 @@ from msgspec.structs import replace
 
 from deploy.control import machine
 from deploy.control.fleet.admission import absent, removal
-from deploy.control.fleet.commands import ROTATE, ROTATION_STAGE
+from deploy.control.fleet.commands import ROTATE, ROTATION_STAGE, START_ROTATION, Successor
 from deploy.control.fleet.context import HostContext
 from deploy.control.fleet.host_keys import HostKey, fingerprint
 from deploy.control.fleet.links import Unavailable
 from deploy.control.fleet.origins import ORIGINS, doubted
-from deploy.control.fleet.state import ADMISSIONS, ROTATION_KEY, Changes, Rotation
+from deploy.control.fleet.state import ADMISSIONS, ROTATION_KEY, Changes, Rotation, State
 from deploy.control.service.audit import record_action
 from deploy.control.service.fleet_keys import KEY_BYTES, key_id
 from deploy.control.service.named_clusters import owner_verifier
-from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT, AccessKey, new_credentials
+from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT, AccessKey, new_credentials, new_key
 from frontend.wire.auth.scram import parse_verifiers
 from journal.process_time import trusted_time
 
@@ -38,6 +38,16 @@ CLUSTERS_MAX = 20
 RELOAD_SECONDS = 3.0
 """How long the old CA stays in `ca.pem` after all hosts have told their nodes to use the new one."""
 _LISTED_MAX = 10
+
+
+def lasting_key(state: State, key_id: str) -> AccessKey:
+    """Return an operator's key. Raise Unavailable if it has been revoked, or ends with the present rotation."""
+    key = state.keys.get(key_id)
+    if key is None or key.revoked_at is not None:
+        raise Unavailable(f"access key {key_id} has been revoked, or has yet to reach the system cluster")
+    if state.rotation is not None and key_id in state.rotation.access_keys:
+        raise Unavailable(f"access key {key_id} ends with the rotation that is in progress; source dsql.env again")
+    return key
 
 
 class KeyRotation:
@@ -50,6 +60,7 @@ class KeyRotation:
         self._names = context.names
         self._is_in_charge = is_in_charge
         context.links.serve(ROTATE, self._rotate)
+        context.links.serve(START_ROTATION, self._start_for)
         context.links.serve(ROTATION_STAGE, self._stage)
         context.tasks.repeat("continue the rotation of the fleet's key", self._advance, CHECK_SECONDS)
 
@@ -74,9 +85,14 @@ class KeyRotation:
     def _exposed(self, rotation: Rotation) -> list[AccessKey]:
         return [key for key in map(self._state.keys.get, rotation.access_keys) if key and key.revoked_at is None]
 
-    async def _rotate(self, finishes: bool) -> bool:
+    async def _start_for(self, successor: Successor) -> bool:
+        await self._rotate(False, successor)
+        await self._control.spread()  # The caller's next request has the new key.
+        return True
+
+    async def _rotate(self, finishes: bool, successor: Successor | None = None) -> bool:
         async def work() -> Changes:
-            await self._control.commit(changes := self._finish() if finishes else self._start())
+            await self._control.commit(changes := self._finish() if finishes else self._start(successor))
             return changes
 
         if changes := await self._control.transact(work):
@@ -93,8 +109,16 @@ class KeyRotation:
         stage = self._state.rotation.stage if self._state.rotation else "finished"
         return stage, self._names.of_all(await self._control.spread())
 
-    def _start(self) -> Changes:
+    def _start(self, successor: Successor | None) -> Changes:
         state, admissions = self._state, self._state.read(ADMISSIONS)
+        if successor is not None and successor.key_id in state.keys:
+            # The caller has missed the reply to this very request, unless the key is from an earlier rotation.
+            rotation, key = state.rotation, state.keys[successor.key_id]
+            if rotation is None or rotation.stage == "finished" or key.revoked_at or key.id in rotation.access_keys:
+                raise Unavailable("dsql.env.new is left over from an earlier rotation: delete it, and try again")
+            return {}
+        chosen = self._chosen_key(successor) if successor is not None else None
+
         for name in state.hosts.keys() - admissions.keys():
             raise Unavailable(f"host {name} has no key of its own: run `boreal fleet remove {name}`")
         if state.rotation is not None and state.rotation.stage == "finishing":
@@ -105,7 +129,7 @@ class KeyRotation:
         keys = state.fleet_keys = state.fleet_keys.including([new])
         receivers = [admissions[name].certificate for name in state.hosts if not admissions[name].removed_under]
         valid = [key for key in state.keys.values() if key.revoked_at is None]
-        valid.sort(key=lambda key: (key.account != DEFAULT_ACCOUNT, key.created_at))
+        valid.sort(key=lambda key: (key.account != DEFAULT_ACCOUNT, not key.is_operator, key.created_at))
         changes: Changes = {}
         changes[ROTATION_KEY] = Rotation(
             stage="starting",
@@ -120,13 +144,24 @@ class KeyRotation:
         unrestricted = [key for key in valid if key.can_sign and {"*", "dsql:*"} & set(key.actions)]
         roles = {(key.principal, key.trust): key for key in valid if key.trust}  # no client knows their secrets
         for old in (*unrestricted[:1], *roles.values()):
-            successor = AccessKey(*new_credentials(), old.principal, old.actions, int(trusted_time()), trust=old.trust)
-            changes["key", successor.id] = replace(successor, generation=len(keys.all))
+            if chosen is not None and (old.principal, old.actions) == (chosen.principal, chosen.actions):
+                continue
+            renewed = AccessKey(*new_credentials(), old.principal, old.actions, int(trusted_time()), trust=old.trust)
+            changes["key", renewed.id] = replace(renewed, generation=len(keys.all))
             if origin := state.read(ORIGINS).get(old.id):
-                changes[ORIGINS.name, successor.id] = origin
+                changes[ORIGINS.name, renewed.id] = origin
+        if chosen is not None:
+            changes["key", chosen.id] = replace(chosen, generation=len(keys.all))
+
         for name in absent(state):
             changes |= removal(state, name)
         return changes
+
+    def _chosen_key(self, successor: Successor) -> AccessKey:
+        """Return the caller's key with its new credentials. Raise BorealError."""
+        old = lasting_key(self._state, successor.caller)
+        name = old.principal.rpartition(":")[2].removeprefix("user/")
+        return new_key(name, old.account, old.actions, successor.key_id, successor.secret, None)
 
     def _finish(self) -> Changes:
         if (rotation := self._state.rotation) is None:

@@ -112,6 +112,12 @@ def record_action(
     AuditLog(directory, sys.maxsize).save([entry])  # only the service knows the limit
 
 
+def record_key_action(directory: Path, name: str, key: AccessKey) -> None:
+    """Call `record_action` for the creation or the revocation of a key, in the key's account."""
+    details = {"accessKeyId": key.id, "principal": key.principal, "actions": " ".join(key.actions)}
+    record_action(directory, name, details | (key.trust.details() if key.trust else {}), account=key.account)
+
+
 def without_secrets(members: object) -> Any:
     """Return a request or a response as an entry shows it. CloudTrail starts the names of members in lower case."""
     if isinstance(members := msgspec.to_builtins(members), dict):

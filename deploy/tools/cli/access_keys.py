@@ -1,4 +1,4 @@
-"""The `boreal auth access-key` commands. They change the file of keys directly, so nothing has to be running."""
+"""The `boreal auth access-key` commands. They change a file of keys directly, or else use a fleet's API."""
 
 from __future__ import annotations
 
@@ -10,7 +10,10 @@ from typing import TYPE_CHECKING
 
 import click
 
+from deploy.tools.cli.discovery import sourced_directory
 from deploy.tools.cli.errors import CommandError
+from deploy.tools.cli.fleet import warn_of_behind
+from deploy.tools.cli.fleet_admin import FleetAdmin, fleet_admin, is_fleet_elsewhere
 from deploy.tools.cli.options import directory_option, file_option, option
 
 if TYPE_CHECKING:
@@ -31,10 +34,10 @@ _json = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def access_key() -> None:
     """Manage the access keys that sign IAM tokens and API requests.
 
-    Changes take effect immediately. The node or service need not be running.
+    Changes take effect immediately. With a directory, the node or service need not be running.
 
-    Without --data, the commands use the directory whose dsql.env has been sourced, or else the one of ./boreal-data and
-    ./boreal-service that exists.
+    Without --data, the commands use the node or fleet whose dsql.env has been sourced, or else the one of ./boreal-data
+    and ./boreal-service that exists.
     """
 
 
@@ -79,6 +82,9 @@ def create(
 
     The key's principal is arn:aws:iam::ACCOUNT:user/NAME, or arn:aws:iam::ACCOUNT:role/ROLE if NAME is role/ROLE.
     With --issuer there is no secret: workloads get temporary keys from STS's AssumeRoleWithWebIdentity.
+
+    An operator of a fleet needs the default account and `--action dsql:AdministerFleet`. Only for the NAME admin does
+    dsql:* include that action.
     """
     from deploy.server.client_environment import exports, key_variables
     from frontend.wire.auth.access_keys import Trust
@@ -91,12 +97,22 @@ def create(
         )
     trust = Trust(issuer, audience, subjects) if issuer else None
     key_id, secret = key_from_environment() if imports else (None, None)
-    if imports and file is None:  # this precedes the first start
-        (data or _default_directory()).mkdir(0o700, parents=True, exist_ok=True)
-    keys = _open(data, file)
-    key = keys.create(name, account=account, actions=actions, key_id=key_id, secret=secret, trust=trust)
-    _audit(keys, "CreateAccessKey", key)
-    click.echo(f"the key is in {keys.path}", err=True)
+    keys = None
+    if admin := _remote(data, file):
+        from deploy.control.fleet.commands import CREATE_KEY, NewKey
+
+        if imports:
+            raise click.UsageError("--import needs --data or --file, because the variables hold the operator's own key")
+        key, behind = admin.ask(CREATE_KEY, NewKey(name, account, actions, trust))
+        warn_of_behind(behind)
+    else:
+        if imports and file is None:  # this precedes the first start
+            (data or _default_directory()).mkdir(0o700, parents=True, exist_ok=True)
+        keys = _open(data, file)
+        key = keys.create(name, account=account, actions=actions, key_id=key_id, secret=secret, trust=trust)
+        _audit(keys, "CreateAccessKey", key)
+        click.echo(f"the key is in {keys.path}", err=True)
+
     # The caller already has an imported secret, and the output may be the log of a CI job.
     fields = _fields(key) if imports or trust else {**_fields(key), "secret": key.secret}
     if as_exports:
@@ -107,7 +123,8 @@ def create(
         click.echo(
             "\n".join(f"{field:10} {fields[field]}" for field in ("principal", "id", "secret") if field in fields)
         )
-    _publish(keys)
+    if keys is not None:
+        _publish(keys)
 
 
 @access_key.command("list")
@@ -118,7 +135,12 @@ def list_keys(data: Path | None, file: Path | None, as_json: bool) -> None:
     """List the access keys, without their secrets."""
     from deploy.server.text_tables import show, table
 
-    keys = _open(data, file).all()
+    if admin := _remote(data, file):
+        from deploy.control.fleet.commands import LIST_KEYS
+
+        keys = admin.ask(LIST_KEYS, True)
+    else:
+        keys = _open(data, file).all()
     if as_json:
         click.echo(json.dumps([_fields(key) for key in keys]))
         return
@@ -139,25 +161,35 @@ def revoke(key_id: str, data: Path | None, file: Path | None, as_json: bool) -> 
 
     Its tokens and requests are refused from now on, and its sessions and change streams end within seconds.
     """
-    keys = _open(data, file)
-    key = keys.revoke(key_id)
-    _audit(keys, "RevokeAccessKey", key)
-    _publish(keys)
+    if admin := _remote(data, file):
+        from deploy.control.fleet.commands import REVOKE_KEY
+
+        key, behind = admin.ask(REVOKE_KEY, key_id)
+        warn_of_behind(behind)
+    else:
+        keys = _open(data, file)
+        key = keys.revoke(key_id)
+        _audit(keys, "RevokeAccessKey", key)
+        _publish(keys)
     click.echo(json.dumps(_fields(key)) if as_json else f"revoked {key.id} of {key.principal}")
 
 
 def _audit(keys: AccessKeys, action: str, key: AccessKey) -> None:
     """Write an audit entry, if the keys are those of a service."""
-    from deploy.control.service.audit import record_action
+    from deploy.control.service.audit import record_key_action
 
     if (keys.path.parent / "clusters").is_dir():
-        details = {"accessKeyId": key.id, "principal": key.principal, "actions": " ".join(key.actions)}
-        record_action(keys.path.parent, action, details | _trust(key), account=key.account)
+        record_key_action(keys.path.parent, action, key)
 
 
 def _trust(key: AccessKey) -> dict[str, str]:
-    trust = key.trust
-    return {"issuer": trust.issuer, "audience": trust.audience, "subjects": " ".join(trust.subjects)} if trust else {}
+    return key.trust.details() if key.trust else {}
+
+
+def _remote(data: Path | None, file: Path | None) -> FleetAdmin | None:
+    """Return the way to the fleet of the sourced dsql.env, or None if the command is for a file on this machine."""
+    is_remote = not (data or file or sourced_directory()) and is_fleet_elsewhere()
+    return fleet_admin(None) if is_remote else None
 
 
 def _publish(keys: AccessKeys) -> None:
@@ -177,8 +209,7 @@ def _publish(keys: AccessKeys) -> None:
         except Unavailable as error:
             hint = "The other hosts get it when this one reaches the system cluster. If it is urgent, repeat it there."
             raise CommandError(f"only this host has the change so far: {error}", hint) from error
-        if behind:
-            click.echo(f"warning: these hosts do not have the change yet: {', '.join(behind)}", err=True)
+        warn_of_behind(behind)
 
 
 def key_from_environment() -> tuple[str, str]:
@@ -193,14 +224,10 @@ def key_from_environment() -> tuple[str, str]:
 
 
 def _default_directory() -> Path:
-    files = {Path(os.environ.get(name, "")) for name in ("DSQL_PGSSLROOTCERT", "PGSSLROOTCERT")}
-    sourced = [
-        each.parents[1] for each in files if each.match("tls/ca.pem") and (each.parents[1] / "dsql.env").exists()
-    ]
-    if len(sourced) == 1:
-        return sourced[0]
+    if sourced := sourced_directory():
+        return sourced
     node, service = Path("boreal-data"), Path("boreal-service")
-    if sourced or (node.is_dir() if service.is_dir() else os.environ.get("AWS_ENDPOINT_URL_DSQL")):
+    if node.is_dir() and service.is_dir():
         raise CommandError("it is not clear which node or service is meant", "Name its directory with --data.")
     return service if service.is_dir() else node
 

@@ -132,12 +132,23 @@ def fleet_directory(data: Path | str | None) -> Path:
     if not data and (url := os.environ.get("AWS_ENDPOINT_URL_DSQL")):
         from deploy.control.service.settings import ADDRESSES_NAME
 
-        if (file := directory / ADDRESSES_NAME).exists() and json.loads(file.read_bytes())["api_url"] != url:
+        file = directory / ADDRESSES_NAME
+        if not directory.exists() or (file.exists() and json.loads(file.read_bytes())["api_url"] != url):
+            here = f", or add --data {directory} for the fleet here" if directory.exists() else ""
             raise CommandError(
-                f"AWS_ENDPOINT_URL_DSQL names {url}, but this command needs a fleet's directory",
-                f"Run it on that host, or add --data {directory} for the fleet here.",
+                f"AWS_ENDPOINT_URL_DSQL names {url}, but this command works on the files of a host",
+                f"Run it on a host that `boreal status CLUSTER` lists{here}.",
             )
     return directory
+
+
+def sourced_directory() -> Path | None:
+    """Return the directory of a node or host whose own `dsql.env` has been sourced, or None. Raise CommandError."""
+    files = {Path(os.environ.get(name, "")) for name in ("DSQL_PGSSLROOTCERT", "PGSSLROOTCERT")}
+    found = [each.parents[1] for each in files if each.match("tls/ca.pem") and (each.parents[1] / "dsql.env").exists()]
+    if len(found) > 1:
+        raise CommandError("it is not clear which node or service is meant", "Name its directory with --data.")
+    return next(iter(found), None)
 
 
 def fleet_client(data: Path | None) -> ServiceClient:

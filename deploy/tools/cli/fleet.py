@@ -17,7 +17,8 @@ import msgspec
 from deploy.server.config import load_settings
 from deploy.server.data.scrub import PLACES, Place
 from deploy.server.data_directory import lock
-from deploy.tools.cli.discovery import fleet_client, fleet_directory
+from deploy.tools.cli.client_files import OperatorFiles
+from deploy.tools.cli.discovery import fleet_client, fleet_directory, sourced_directory
 from deploy.tools.cli.errors import CommandError, errors_as_json
 from deploy.tools.cli.fleet_admin import data_option, fleet_admin
 from deploy.tools.cli.options import file_option, json_option
@@ -154,7 +155,7 @@ def remove(host: str, data: Path | None, force: bool) -> None:
     """Refuse HOST and its nodes from now on, and rebuild them elsewhere. It must be stopped or cut off."""
     from deploy.control.fleet.commands import FORCE_REMOVE, REMOVE
 
-    _warn_of(fleet_admin(data).ask(FORCE_REMOVE if force else REMOVE, host))
+    warn_of_behind(fleet_admin(data).ask(FORCE_REMOVE if force else REMOVE, host))
     click.echo(f"removed {host}; unless its disk has been erased, run `boreal fleet rotate`")
 
 
@@ -180,31 +181,50 @@ def rotate(data: Path | None, finish: bool, yes: bool) -> None:
     """Replace the fleet's key, the clients' CA, the passwords in URLs and the access keys.
 
     The old ones stay valid until --finish, so that clients can change over without downtime. Unused join tokens end
-    immediately.
+    immediately. The sourced dsql.env gets a new access key, which the finish needs, and its ca.pem the new CA.
     """
-    from deploy.control.fleet.commands import ROTATE, ROTATION_STAGE, STATUS, ask
+    from deploy.control.fleet.commands import ROTATE, ROTATION_STAGE, STATUS
 
-    host = _running_host(data)
+    # A host renews its own files.
+    admin, files = fleet_admin(data or sourced_directory()), None
+    if isinstance(admin.route, Path):
+        ca_file, env_file = admin.route / "tls/ca.pem", admin.route / "dsql.env"
+    else:
+        files = OperatorFiles.find(admin.route)
+        ca_file, env_file = Path(admin.route.addresses.ca_file), files.env_file
     if finish and not yes:
         click.confirm(
             "Clients with an access key, URL or ca.pem from before the rotation will fail. Continue?", abort=True
         )
-    ask(host, ROTATE, finish)
+
+    if files is None:
+        admin.ask(ROTATE, finish)
+    elif finish:
+        files.renew()  # Without the new CA, this would be the last request that gets through.
+        admin.ask(ROTATE, True)
+    else:
+        files.start_rotation()
+        admin = files.admin
     if not finish:
-        click.echo(f"unless restore_public_key is set, save a copy of {host / 'fleet.key'} now: a restore needs it")
+        click.echo(f"run `. {env_file}` for your new access key")
+        click.echo("unless restore_public_key is set, a restore needs the new fleet.key: `boreal fleet save-key FILE`")
+
     deadline = time.monotonic() + ROTATION_SECONDS_MAX
-    while (answer := ask(host, ROTATION_STAGE, True))[0] in ("starting", "finishing"):
+    while (answer := admin.ask(ROTATION_STAGE, True))[0] in ("starting", "finishing"):
         if time.monotonic() > deadline:
             raise CommandError(f"the rotation is still {answer[0]}", "It continues by itself; see `boreal status`.")
         time.sleep(0.5)
-    _warn_of(answer[1])
-    for warning in ask(host, STATUS, True).warnings if finish else ():  # such as a host removed during the overlap
+    if files is not None:
+        files.renew()
+
+    warn_of_behind(answer[1])
+    for warning in admin.ask(STATUS, True).warnings if finish else ():  # such as a host removed during the overlap
         click.echo(f"warning: {warning}", err=True)
     click.echo(
-        f"finished; load dsql.env again, and give clients {host / 'tls/ca.pem'} again, which now lacks the old CA"
+        f"finished; give clients {ca_file} again, which now lacks the old CA"
         if finish
-        else f"give clients {host / 'tls/ca.pem'}, new access keys and the new URLs of `boreal cluster url`, and then "
-        "run `boreal fleet rotate --finish`"
+        else f"give clients {ca_file}, new access keys and the new URLs of `boreal cluster url`, and then run "
+        "`boreal fleet rotate --finish`"
     )
 
 
@@ -377,13 +397,8 @@ def restore_host(target: str, key: str, config_file: Path | None, *, keys_only: 
         click.echo(advice, err=True)
 
 
-def _running_host(data: Path | None) -> Path:
-    from deploy.control.service.local_hosts import surviving_host
-
-    return surviving_host(fleet_directory(data))
-
-
-def _warn_of(behind: list[str]) -> None:
+def warn_of_behind(behind: list[str]) -> None:
+    """Print a warning if some hosts have not received a change."""
     if behind:
         click.echo(f"warning: these hosts do not have the change yet: {', '.join(behind)}", err=True)
 

@@ -26,7 +26,7 @@ from deploy.server.data_directory import DEMO_PREFIX
 from deploy.server.keys.fscrypt import EXIT_KEY
 from deploy.server.node.exit_status import EXIT_AGAIN, EXIT_ERROR, exit_status
 from deploy.server.node.process import keep_watchdog, prepare_process, tune_garbage_collection, unlock_data
-from deploy.tools.cli import accounts, hosts, support
+from deploy.tools.cli import accounts, client_files, hosts, support
 from deploy.tools.cli.access_keys import access_key
 from deploy.tools.cli.auth import cert, token
 from deploy.tools.cli.backup import backup, open_backup, restore
@@ -428,7 +428,7 @@ for _command in (
     stream,
 ):
     main.add_command(_command)
-for _each in (*hosts.COMMANDS, *accounts.COMMANDS, *support.COMMANDS, console, restart):
+for _each in (*hosts.COMMANDS, *accounts.COMMANDS, *client_files.COMMANDS, *support.COMMANDS, console, restart):
     fleet.add_command(_each)
 service.add_command(bill)
 report_errors(main)

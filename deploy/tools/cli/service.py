@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, TextIO
 import click
 
 from deploy.tools.cli.backup import key_option, open_backup, progress_bars, restore_point_option
-from deploy.tools.cli.discovery import fleet_client, through_hosts
+from deploy.tools.cli.discovery import fleet_client, fleet_directory, through_hosts
 from deploy.tools.cli.errors import CommandError, errors_as_json
 from deploy.tools.cli.options import directory_option, json_option, option
 from deploy.tools.cli.sql import run_statements
@@ -219,7 +219,7 @@ def restore_cluster(
     from deploy.server.backup.restore import restore
 
     point = parse_restore_point(at) if at else RestorePoint()
-    client = ServiceClient.find(data := data or ServiceSettings().directory)
+    client = ServiceClient.find(data := fleet_directory(data).absolute())
     backup = open_backup(target, key=key).with_kms_keys()
     if key is None and (mark := read_mark(backup)) is not None and mark.recipients:
         backup = backup.with_secret_keys(secret_keys_for(ServiceSettings(data_directory=str(data)), mark.recipients))

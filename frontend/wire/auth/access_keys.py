@@ -75,6 +75,10 @@ class Trust(msgspec.Struct, frozen=True):
     audience: str
     subjects: tuple[str, ...]
 
+    def details(self) -> dict[str, str]:
+        """Return the fields as lists of keys and the audit log show them."""
+        return {"issuer": self.issuer, "audience": self.audience, "subjects": " ".join(self.subjects)}
+
 
 class RoleSession(msgspec.Struct, frozen=True):
     """What the ID of a temporary key says. `expires_at` is in seconds since the Unix epoch."""
@@ -156,6 +160,23 @@ def _temporary(keys: dict[str, AccessKey], key_id: str) -> AccessKey | None:
 def new_credentials() -> tuple[str, str]:
     """Return a random ID and a random secret for an access key."""
     return "BRLK" + base64.b32encode(secrets.token_bytes(10)).decode(), secrets.token_hex(20)
+
+
+def new_key(
+    name: str, account: str, actions: Sequence[str], key_id: str | None, secret: str | None, trust: Trust | None
+) -> AccessKey:
+    """Return the key that `AccessKeys.create` would add. Raise AccessKeyError if an argument is malformed."""
+    new_id, new_secret = new_credentials()
+    key_id, secret = new_id if key_id is None else key_id, new_secret if secret is None else secret
+    given = [("name", name), ("account", account), ("access key ID", key_id), ("secret", secret)]
+    given += [("issuer", trust.issuer)] if trust else []
+    for what, text in given + [("action", action) for action in actions]:
+        pattern, description = _FORMATS[what]
+        if not re.fullmatch(pattern, text, re.ASCII):
+            raise AccessKeyError(f"invalid {what}: it must be {description}")
+    require_known_actions(actions, AccessKeyError)
+    principal = f"arn:aws:iam::{account}:{name if '/' in name else f'user/{name}'}"
+    return AccessKey(key_id, secret, principal, tuple(actions), int(trusted_time()), trust=trust)
 
 
 def account_of(arn: str) -> str:
@@ -245,21 +266,11 @@ class AccessKeys:
             AccessKeyError: An argument is malformed, the ID is in use, or there are `KEYS_MAX` active keys.
             OSError: The file cannot be written.
         """
-        new_id, new_secret = new_credentials()
-        key_id, secret = new_id if key_id is None else key_id, new_secret if secret is None else secret
-        given = [("name", name), ("account", account), ("access key ID", key_id), ("secret", secret)]
-        given += [("issuer", trust.issuer)] if trust else []
-        for what, text in given + [("action", action) for action in actions]:
-            pattern, description = _FORMATS[what]
-            if not re.fullmatch(pattern, text, re.ASCII):
-                raise AccessKeyError(f"invalid {what}: it must be {description}")
-        require_known_actions(actions, AccessKeyError)
-        principal = f"arn:aws:iam::{account}:{name if '/' in name else f'user/{name}'}"
-        key = AccessKey(key_id, secret, principal, tuple(actions), int(trusted_time()), trust=trust)
+        key = new_key(name, account, actions, key_id, secret, trust)
         with self._changing() as keys:
-            present = keys.setdefault(key_id, key)
+            present = keys.setdefault(key.id, key)
             if present != msgspec.structs.replace(key, created_at=present.created_at):
-                raise AccessKeyError(f"access key {key_id} already exists, or existed and was revoked")
+                raise AccessKeyError(f"access key {key.id} already exists, or existed and was revoked")
             if len(keys) > KEYS_MAX:
                 # Forgetting a temporary key before its expiry would undo its revocation.
                 others = (each for each in keys.values() if not each.session or each.session.expires_at < expiry_time())
