@@ -40,8 +40,19 @@ def loss(share: float) -> LinkFault:
 
 
 def bandwidth(bytes_per_second: float) -> LinkFault:
-    """Limit the bandwidth."""
-    return _setting("bytes_per_second", bytes_per_second, math.inf)
+    """Limit the bandwidth. Data that is in flight at the end stays late, but no longer delays other connections."""
+
+    def begin(cluster: Cluster, ways: Ways) -> Undo:
+        restore = _setting("bytes_per_second", bytes_per_second, math.inf)(cluster, ways)
+
+        def undo() -> None:
+            restore()
+            for way in ways:
+                cluster.network.link(*way).busy_until = 0.0
+
+        return undo
+
+    return begin
 
 
 def silence(*, resets: bool = False) -> LinkFault:
