@@ -26,6 +26,7 @@ nav:
       - docs/tutorial/dsql.md
   - Guides:
       - docs/guides/install.md
+      - docs/guides/production.md
       - docs/guides/serve.md
       - docs/guides/fleet.md
       - docs/guides/deploy.md
