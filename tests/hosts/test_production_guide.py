@@ -1,8 +1,8 @@
 """An operator's first month: the commands of docs/guides/production.md work as they are written.
 
 Method: hosts with systemd, plain Debian and a user with sudo, 60 ms between the regions, and a writer with only the
-printed URL in each SQL region. The commands run in a shell on a machine that is no host. A host is down during each step
-that allows it. `pytest -s` shows the failed transactions and the longest pause of each step, which are not asserted.
+printed URL in each SQL region. The commands run in a shell on a machine that is no host. A host is down during each
+step that allows it. `pytest -s` shows each step's failed transactions and longest pause, which are not asserted.
 """
 
 from __future__ import annotations
