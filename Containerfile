@@ -1,7 +1,5 @@
 # An image that runs one Boreal node by default. compose.yaml uses it for a fleet of three hosts.
 #
-# This file has not been run under a container engine.
-#
 #     docker build -f Containerfile -t boreal .          (or podman)
 #     docker run -d --name boreal -v boreal-data:/var/lib/boreal -p 127.0.0.1:5433:5433 boreal
 #     docker exec boreal boreal sql "ALTER ROLE postgres PASSWORD 'choose one'"
@@ -26,7 +24,11 @@ RUN PIP_NO_CACHE_DIR=1 make -C /source install VENV=/opt/boreal EXTRAS=analytics
 
 FROM base
 COPY --from=build /opt/boreal /opt/boreal
-RUN ln -s /opt/boreal/bin/boreal /usr/local/bin/boreal \
+# A fleet always asks for credentials, and has no Unix socket for clients, so it refuses those two settings below.
+RUN printf '%s\n' '#!/bin/sh' \
+        'case "$1" in serve | fleet | service) unset BOREAL_AUTHENTICATION BOREAL_PG_SOCKET_DIRECTORY ;; esac' \
+        'exec /opt/boreal/bin/boreal "$@"' > /usr/local/bin/boreal \
+    && chmod 0755 /usr/local/bin/boreal \
     && useradd --uid 5433 --user-group --home-dir /var/lib/boreal --shell /usr/sbin/nologin boreal \
     && install -d -o boreal -g boreal -m 0700 /var/lib/boreal /run/boreal
 

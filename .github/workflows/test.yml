@@ -65,7 +65,10 @@ jobs:
     timeout-minutes: 20
     steps:
       - uses: actions/checkout@v5
-      - run: docker compose up --build --detach --wait
+      - run: |
+          docker compose up --build --detach --wait h1
+          export BOREAL_JOIN_TOKEN=$(docker compose exec -T h1 boreal fleet token --reusable)
+          docker compose up --build --detach --wait
       - name: Write on one host, and read on another
         run: |
           docker compose exec -T h1 boreal --version | grep "${GITHUB_SHA:0:8}"

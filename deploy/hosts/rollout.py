@@ -495,13 +495,13 @@ class Rollout(Remotes):
         hosts = self._status_with_retries(name).hosts
         taken = {(each.host.address, each.host.port) for each in hosts if _is_up(each)}
 
-        # A host whose directory has been erased may also have a new address. Its old settings name the earlier one.
-        for erased in [self._present(each) for each in self.facts if each not in self._joined]:
-            taken.add((str(erased.get("fleet_host")), int(str(erased.get("fleet_port", ServiceSettings().fleet_port)))))
+        # A host whose directory has been erased may also have a new address. Then only its name, NAME.ID, is the same.
+        labels = {each.host.name: each.label.removesuffix(f".{each.host.name}") for each in hosts}
+        returned = {labels[each.host.name] for each in hosts if _is_up(each)} & self.remotes.keys()
 
         for each in [each for each in hosts if each.state == "silent" and not each.host.is_draining]:
             address, shown = (each.host.address, each.host.port), each.shown_name
-            if address in taken:
+            if address in taken or labels[each.host.name] in returned:
                 self.remotes[name].run(f"boreal fleet drain {shlex.quote(each.host.name)} --data {DIRECTORY}")
                 self._say(f"{shown} has lost its disk, so the fleet rebuilds its members")
             elif address not in self._addresses.values():

@@ -48,6 +48,8 @@ NodeName = Annotated[str, Meta(pattern=r"^[A-Za-z0-9]([A-Za-z0-9.-]{0,61}[A-Za-z
 """A node name must be usable as a DNS name in a certificate."""
 HostName = Annotated[str, Meta(pattern=r"^[a-z0-9-]{1,63}(\.[a-z0-9-]{1,63})*$", max_length=253)]
 ClusterArn = Annotated[str, Meta(pattern=r"^arn:aws:dsql:[a-z0-9-]{1,63}:[0-9]{12}:cluster/[a-z0-9]{1,63}$")]
+JOIN_TOKEN_VARIABLE = "BOREAL_JOIN_TOKEN"
+"""It is a secret and no setting, so that nothing which shows or stores settings has it."""
 _COMMAND_LINE = "command line"
 
 
@@ -645,7 +647,8 @@ def load_settings[Settings: msgspec.Struct](
         except (OSError, ValueError) as error:  # unreadable, not UTF-8, or not TOML
             raise ConfigError(f"configuration file {file}: {error}") from error
         _check(model, values, f"configuration file {file}")
-    variables = {name.removeprefix("BOREAL_").lower(): name for name in environment if name.startswith("BOREAL_")}
+    names = [name for name in environment if name.startswith("BOREAL_") and name != JOIN_TOKEN_VARIABLE]
+    variables = {name.removeprefix("BOREAL_").lower(): name for name in names}
     for key, name in variables.items():
         source = f"environment variable {name}"
         values[key] = _check(model, {key: _from_text(key, environment[name])}, source, strict=False)[key]

@@ -12,14 +12,15 @@ from collections.abc import Callable
 import msgspec
 from msgspec.structs import replace
 
-from deploy.control.fleet import first_host, origins
+from deploy.control import machine
+from deploy.control.fleet import first_host, origins, reusable_tokens
 from deploy.control.fleet.commands import CONFIRM, FORCE_REMOVE
 from deploy.control.fleet.context import HostContext
 from deploy.control.fleet.fencing import require_not_fenced
 from deploy.control.fleet.host_keys import JOIN, HostKey, fingerprint, name_in, peer_certificate
 from deploy.control.fleet.identity import own_host
-from deploy.control.fleet.join_tokens import Grant, JoinTokens, token_id
-from deploy.control.fleet.links import Unavailable
+from deploy.control.fleet.join_tokens import JoinTokens, token_id
+from deploy.control.fleet.links import Unavailable, shared_settings
 from deploy.control.fleet.origins import ORIGINS, Origin
 from deploy.control.fleet.placement import system_placement
 from deploy.control.fleet.state import ADMISSIONS, FILE_NAME, GENERATION_SHIFT, Admission, Changes, State
@@ -29,7 +30,7 @@ from deploy.control.service.audit import record_action
 from deploy.control.service.clusters import SYSTEM
 from deploy.control.service.fleet_keys import FleetKeys, key_id
 from deploy.control.service.settings import ServiceSettings
-from deploy.server.config import ConfigError
+from deploy.server.config import JOIN_TOKEN_VARIABLE, ConfigError
 from frontend.wire.auth.access_keys import AccessKeys
 from journal.durable_files import replace_file
 from journal.frames import PeerReader, abort, read_frame, write_frame
@@ -38,10 +39,17 @@ from journal.process_time import trusted_time
 logger = logging.getLogger(__name__)
 
 JOIN_SECONDS_MAX = 90.0
+PROOF_SECONDS_MAX = 10.0
+RETRY_SECONDS_MAX = 15.0
+_ADDRESS = r"[^\s,/]+:\d{1,5}"
 _REQUEST_BYTES_MAX = 4096
 _TOKEN_ENDED = (
     "the token has been used, has been revoked or has expired; a token also ends with a rotation of the fleet's key, "
     "and when its host restarts or is removed"
+)
+_REUSABLE_ENDED = (
+    "the token has been revoked; a reusable token also ends with a rotation of the fleet's key, a recovery or a "
+    "restore, and when the host or the access key that has requested it is removed"
 )
 
 
@@ -51,26 +59,68 @@ class JoinError(ConfigError):
     next_step = JOIN_HINT
 
 
+class FleetUnreachable(JoinError):
+    """No host of the fleet could decide on a token at present."""
+
+    next_step = "Check that the hosts are running and reachable. If they have other addresses now, set fleet_seeds."
+
+
 class _Request(msgspec.Struct):
-    """`fleet` identifies the first key that the joining host has from earlier, or is empty."""
+    """A request to join.
+
+    Attributes:
+        fleet: Identifies the first key that the joining host has from earlier, or is empty.
+        proofs_for: The ID of a reusable token, if only `_Reply.proofs` are wanted.
+        shared_settings: Those of the joining host, or "" if they are not to be checked.
+    """
 
     secret: bytes
     certificate: bytes
     address: str
     fleet: str
+    proofs_for: str = ""
+    is_reusable: bool = False
+    shared_settings: str = ""
 
 
 class _Reply(msgspec.Struct):
     refusal: str = ""
     keys: str = ""
     admissions: Admissions = Admissions()
+    proofs: list[bytes] = []
+    may_retry: bool = False
+
+
+async def join_unattended(settings: ServiceSettings, token: str) -> None:
+    """Do what `join` does unless the directory has a fleet, and keep trying while the fleet cannot decide."""
+    if settings.fleet_key_file.exists():
+        return
+    if not settings.fleet_host:
+        refusal = ConfigError(f"{JOIN_TOKEN_VARIABLE} is set, but fleet_host is not")
+        refusal.next_step = "Set BOREAL_FLEET_HOST to the address or DNS name at which the other hosts reach this one."
+        raise refusal
+
+    pause_seconds = 1.0
+    while True:
+        try:
+            await join(settings, token)
+        except FleetUnreachable as error:
+            logger.warning("could not join the fleet yet: %s", error)
+        else:
+            logger.info("joined the fleet in %s", settings.region)
+            return
+
+        # Many hosts may start together, and each join is a transaction of the system cluster.
+        await asyncio.sleep(pause_seconds * (0.5 + machine.random_fraction()))
+        pause_seconds = min(2 * pause_seconds, RETRY_SECONDS_MAX)
 
 
 async def join(settings: ServiceSettings, token: str) -> None:
     """Give a stopped host a new key, and have the fleet admit it. Raise JoinError, ConfigError or OSError."""
-    if not (parts := re.fullmatch(r"(\S+):(\d{1,5})/(\w{32})/(\w{32})", token.strip())):
+    pattern = rf"({reusable_tokens.PREFIX})?({_ADDRESS}(?:,{_ADDRESS})*)/(\w{{32}})/(\w{{32}})"
+    if not (parts := re.fullmatch(pattern, token.strip())):
         raise JoinError("this is not a token")
-    address, port, expected, secret = parts.groups()
+    is_reusable, addresses, expected, secret = bool(parts[1]), parts[2].split(","), parts[3], parts[4].encode()
     require_not_fenced(settings.directory)
 
     # A fleet of one ends when its host joins another. Any other host may only return to the fleet that it had.
@@ -81,20 +131,13 @@ async def join(settings: ServiceSettings, token: str) -> None:
     own = own_host(settings, may_move=was_alone or is_new)
     fleet = key_id(settings.read_fleet_key().all[0]) if is_returning else ""
 
-    key, tls = HostKey(own.name), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
-    try:
-        async with asyncio.timeout(JOIN_SECONDS_MAX):
-            reader, writer = await asyncio.open_connection(address, port, ssl=tls, server_hostname=JOIN)
-            with contextlib.ExitStack() as closing:
-                closing.callback(abort, writer)
-                if fingerprint(peer_certificate(writer)) != expected:
-                    raise JoinError(f"the host at {address}:{port} is not the one that has issued the token")
-                request = _Request(secret.encode(), key.certificate, f"{own.address}:{own.port}", fleet)
-                write_frame(writer, msgspec.msgpack.encode(request))
-                reply = msgspec.msgpack.decode(await read_frame(reader), type=_Reply)
-    except (OSError, asyncio.IncompleteReadError) as error:
-        raise JoinError(f"the host at {address}:{port} has not answered: {error!r}") from error
+    key = HostKey(own.name)
+    request = _Request(secret, key.certificate, f"{own.address}:{own.port}", fleet)
+    if is_reusable:
+        request = replace(request, is_reusable=True, shared_settings=shared_settings(settings))
+        reply = await _ask_any(list(dict.fromkeys([*addresses, *settings.fleet_seeds])), expected, request)
+    else:
+        reply, _ = await _ask(addresses[0], expected, request)
     if reply.refusal:
         raise JoinError(reply.refusal)
 
@@ -106,6 +149,48 @@ async def join(settings: ServiceSettings, token: str) -> None:
     reply.admissions.write(settings.directory)
     key.write(settings.directory)
     replace_file(settings.fleet_key_file, reply.keys.encode())
+
+
+async def _ask_any(addresses: list[str], proof_key: str, request: _Request) -> _Reply:
+    """Present a reusable token to the first host that is genuine and can decide. Raise FleetUnreachable."""
+    reasons = []
+    for address in addresses:
+        try:
+            reply, certificate = await _ask(address, "", _Request(b"", b"", "", "", token_id(request.secret)))
+            if reusable_tokens.proof(proof_key, certificate) not in reply.proofs:
+                raise JoinError(f"the host at {address} is not of the token's fleet, or needs an upgrade")
+            reply, _ = await _ask(address, fingerprint(certificate), request)
+        except JoinError as error:
+            reasons.append(str(error))
+            continue
+        if not reply.may_retry:
+            return reply
+        reasons.append(f"{address}: {reply.refusal}")
+    raise FleetUnreachable("; ".join(reasons))
+
+
+async def _ask(address: str, expected: str, request: _Request) -> tuple[_Reply, bytes]:
+    """Return the reply of the host at ADDRESS:PORT, and its certificate. Raise JoinError.
+
+    Args:
+        expected: The fingerprint of that certificate. It may be empty only if the request has no secret.
+    """
+    assert expected or not request.secret
+    (host, _, port), tls = address.rpartition(":"), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    tls.check_hostname, tls.verify_mode = False, ssl.CERT_NONE
+    try:
+        async with asyncio.timeout(JOIN_SECONDS_MAX if expected else PROOF_SECONDS_MAX):
+            reader, writer = await asyncio.open_connection(host.strip("[]"), port, ssl=tls, server_hostname=JOIN)
+            with contextlib.ExitStack() as closing:
+                closing.callback(abort, writer)
+                certificate = peer_certificate(writer)
+                if expected not in ("", fingerprint(certificate)):
+                    raise JoinError(f"the host at {address} is not the one that has issued the token")
+                write_frame(writer, msgspec.msgpack.encode(request))
+                frame = await (read_frame(reader) if expected else read_frame(reader, _REQUEST_BYTES_MAX))
+                return msgspec.msgpack.decode(frame, type=_Reply), certificate
+    except (OSError, asyncio.IncompleteReadError, ValueError) as error:
+        raise FleetUnreachable(f"the host at {address} has not answered: {error!r}") from error
 
 
 def _revoke_unpublished_keys(settings: ServiceSettings) -> None:
@@ -142,7 +227,7 @@ class HostAdmission:
         self._links = context.links
         self._names = context.names
         self._trust = trust
-        self.tokens = JoinTokens(context.settings, context.state, context.links, trust)
+        self.tokens = JoinTokens(context, trust)
         context.links.serve(CONFIRM, self._confirm)
         context.links.serve(FORCE_REMOVE, self.remove)
 
@@ -156,7 +241,10 @@ class HostAdmission:
         for name in [name for (table, name), new in changes.items() if table == "host" and new is None]:
             ending = removal(self._state, name) if hosts[name].is_draining else {}
             actions[name] = "RemoveHost" if ending else "ForgetHost"
-            changes = changes | ending | (origins.release(self._state, name) if ending else {})
+            if ending:
+                changes = (
+                    changes | ending | origins.release(self._state, name) | reusable_tokens.release(self._state, name)
+                )
 
         # A role that is written here gets this host as its origin, in the same transaction.
         keys = [new for (table, _), new in changes.items() if table == "key"]
@@ -182,10 +270,15 @@ class HostAdmission:
         try:
             request = msgspec.msgpack.decode(await read_frame(reader, _REQUEST_BYTES_MAX), type=_Request)
             reply = _Reply(_TOKEN_ENDED)
-            if (grant := self.tokens.take(request.secret)) is not None:
+            if request.proofs_for:
+                reply.proofs = reusable_tokens.proofs(self._state, request.proofs_for, self._trust.key.certificate)
+            elif request.is_reusable:
+                reply = await self._serve_reusable(reader, request)
+            elif (grant := self.tokens.take(request.secret)) is not None:
                 reader.introduced()
+                origin = Origin.of(grant.requester)
                 try:
-                    reply = await self._admit(request, grant)
+                    reply = await self._admit(request, lambda: origin if self.tokens.is_valid(grant) else None)
                 except EXPECTED as error:
                     reply = _Reply(str(error) or repr(error))
             write_frame(writer, msgspec.msgpack.encode(reply))
@@ -194,7 +287,26 @@ class HostAdmission:
         finally:
             writer.close()
 
-    async def _admit(self, request: _Request, grant: Grant) -> _Reply:
+    async def _serve_reusable(self, reader: PeerReader, request: _Request) -> _Reply:
+        state, links = self._state, self._links
+
+        # An unknown secret must cost no transaction. Its refusal is final only if this copy is likely to be current.
+        if fingerprint(request.secret) not in reusable_tokens.valid_tokens(state):
+            has_quorum = SYSTEM not in state.placements or links.has_quorum(state.placements[SYSTEM])
+            if has_quorum and all(each.version <= state.version for each in links.present.values()):
+                return _Reply(_REUSABLE_ENDED)
+            return _Reply("this host does not know the token, but may have missed changes", may_retry=True)
+
+        reader.introduced()
+        if request.shared_settings != (own := links.present[links.name].shared_settings):
+            return _Reply(f"the fleet has {own}, not {request.shared_settings}; set BOREAL_DOMAIN and BOREAL_PROFILE")
+        try:
+            return await self._admit(request, lambda: self.tokens.reusable_origin(request.secret))
+        except EXPECTED as error:
+            return _Reply(str(error) or repr(error), may_retry=True)
+
+    async def _admit(self, request: _Request, find_origin: Callable[[], Origin | None]) -> _Reply:
+        """Admit a host, unless `find_origin` returns None, which means that its token has ended."""
         state, name = self._state, name_in(request.certificate)
         if request.fleet not in ("", key_id(state.fleet_keys.all[0])):
             return _Reply("this directory has the fleet.key of another fleet; use an empty one")
@@ -204,10 +316,10 @@ class HostAdmission:
 
         async def work() -> FleetKeys:
             # This host may learn of a rotation or a removal only from the transaction's refresh.
-            if not self.tokens.is_valid(grant):
-                raise Unavailable(_TOKEN_ENDED)
+            if (origin := find_origin()) is None:
+                raise Unavailable(_REUSABLE_ENDED if request.is_reusable else _TOKEN_ENDED)
             keys = state.fleet_keys  # after the commit, they may include that of a rotation which is about to start
-            changes: Changes = {(ADMISSIONS.name, name): admission, (ORIGINS.name, name): Origin.of(grant.requester)}
+            changes: Changes = {(ADMISSIONS.name, name): admission, (ORIGINS.name, name): origin}
             await self._control.commit(changes | self._draining(name, False) | self._first_join())
             return keys
 

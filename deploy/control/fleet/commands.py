@@ -115,12 +115,16 @@ class FleetStatus(msgspec.Struct):
 
 
 class JoinToken(msgspec.Struct):
-    """An unused token, without its secret. `issuer` is the host that accepts it, and `requester` has asked for it."""
+    """An unused token, without its secret. `issuer` is the host that accepts it, and `requester` has asked for it.
+
+    A reusable token does not expire, and has no issuer, because any host accepts it.
+    """
 
     id: str
     issuer: str
     requester: str
     remaining_seconds: int
+    is_reusable: bool = False
 
 
 class ClusterPlan(msgspec.Struct, frozen=True):
@@ -225,6 +229,7 @@ RESTART = changes(Kind[bool, bool]("restart"))
 DRAIN = changes(Kind[tuple[str, bool], bool]("drain"))
 """Starts or stops moving all nodes off the host that the operator names."""
 TOKEN = grants(Kind[bool, str]("token"))
+REUSABLE_TOKEN = grants(Kind[OnBehalf, str]("reusable token"))
 LIST_TOKENS = reads(Kind[bool, tuple[list[JoinToken], list[str]]]("list tokens"))
 """Returns the valid tokens of the fleet, and the hosts that have not reported theirs."""
 REVOKE_TOKEN = changes(Kind[str, bool]("revoke token"))

@@ -22,6 +22,7 @@ from deploy.control.fleet.fencing import require_not_fenced
 from deploy.control.fleet.host_labels import NAMES
 from deploy.control.fleet.identity import HOST_FILE_NAME, found, read_host
 from deploy.control.fleet.origins import ORIGINS
+from deploy.control.fleet.reusable_tokens import REUSABLE_TOKENS
 from deploy.control.fleet.state import ADMISSIONS, ROTATION_KEY, State
 from deploy.control.fleet.trust import JOIN_HINT, Admissions
 from deploy.control.service.clusters import SYSTEM
@@ -43,6 +44,7 @@ _OF_ONE_FLEET = {
     ORIGINS.name,
     ROTATION_KEY[0],
     NAMES.name,
+    REUSABLE_TOKENS.name,
 }
 """The tables that no other fleet takes from there. Clusters and access keys also have files of their own."""
 

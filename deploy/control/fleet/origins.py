@@ -2,12 +2,13 @@
 
 A rotation renews the secrets of both, so it would keep those that an intruder has added from a stolen host. They look
 like any others. If their origin leaves the fleet other than by a drain, the operator must remove or confirm each one
-before a rotation can start.
+before a rotation can start. The same holds for the hosts that have joined with a reusable token that is then revoked.
 """
 
 from __future__ import annotations
 
 import msgspec
+from msgspec.structs import replace
 
 from deploy.control.fleet.host_keys import fingerprint, name_in
 from deploy.control.fleet.state import ADMISSIONS, Admission, Changes, State
@@ -15,10 +16,16 @@ from deploy.control.service.tables import Table
 
 
 class Origin(msgspec.Struct, frozen=True):
-    """A host, and the fingerprint of the certificate that it had."""
+    """A host, and the fingerprint of the certificate that it had. Both are empty after its drain.
+
+    Attributes:
+        token, is_revoked: The ID of the reusable token that a host has joined with, and whether that is revoked.
+    """
 
     host: str
     certificate: str
+    token: str = ""
+    is_revoked: bool = False
 
     @classmethod
     def of(cls, certificate: bytes) -> Origin:
@@ -31,18 +38,19 @@ ORIGINS = Table("origin", Origin)
 
 
 def doubted(state: State) -> dict[str, str]:
-    """Return a sentence for each host and role in use whose origin is lost, is removed or has a new key, by name."""
+    """Return a sentence for each host and role in use whose origin is in doubt, by name."""
     admissions, found = state.read(ADMISSIONS), {}
     in_use = {name: admissions.get(name, Admission()) for name in state.hosts}
     certificates = {name: fingerprint(each.certificate) for name, each in in_use.items() if not each.removed_under}
 
     for name, origin in state.read(ORIGINS).items():
-        if certificates.get(origin.host) == origin.certificate:
+        if not origin.is_revoked and certificates.get(origin.host, "") == origin.certificate:
             continue
         gone = f"host {origin.host}, which is lost, is removed or has a new key"
         confirm = f"run `boreal fleet confirm {name}` if it is yours"
         if name in certificates:
-            found[name] = f"host {name} joined with a token from {gone}; {confirm}, or `boreal fleet remove {name}`"
+            token = f"token {origin.token}, which is revoked" if origin.is_revoked else f"a token from {gone}"
+            found[name] = f"host {name} joined with {token}; {confirm}, or `boreal fleet remove {name}`"
         elif (key := state.keys.get(name)) is not None and key.revoked_at is None:
             revoke = f"`boreal auth access-key revoke {name}`"
             found[name] = f"{key.principal} was created on {gone}; {confirm}, or {revoke}"
@@ -51,4 +59,13 @@ def doubted(state: State) -> dict[str, str]:
 
 def release(state: State, host: str) -> Changes:
     """Return the changes that confirm all that has come from a host, which is leaving in good order."""
-    return {(ORIGINS.name, name): None for name, origin in state.read(ORIGINS).items() if origin.host == host}
+    own = {name: origin for name, origin in state.read(ORIGINS).items() if origin.host == host}
+    return {
+        (ORIGINS.name, name): replace(it, host="", certificate="") if it.token else None for name, it in own.items()
+    }
+
+
+def revocation(state: State, token: str) -> Changes:
+    """Return the changes that cast doubt on the hosts which have joined with the reusable token of this ID."""
+    origins = state.read(ORIGINS).items()
+    return {(ORIGINS.name, name): replace(origin, is_revoked=True) for name, origin in origins if origin.token == token}

@@ -26,6 +26,7 @@ import msgspec
 import sdnotify
 
 from deploy.control import machine
+from deploy.control.fleet.admission import join_unattended
 from deploy.control.fleet.first_host import ensure_fleet
 from deploy.control.fleet.host import FleetHost
 from deploy.control.fleet.host_labels import LogNames
@@ -97,6 +98,7 @@ def run_service(
     shows_secret: bool,
     host_count: int = 0,
     is_preloaded: bool = False,
+    join_token: str = "",
 ) -> bool:
     """Run the service in this process until SIGTERM, SIGINT or `boreal fleet restart`, and then drain it.
 
@@ -107,6 +109,7 @@ def run_service(
         shows_secret: Include the secret of the access key in that message.
         host_count: See `FleetHost`.
         is_preloaded: See `ForkServer`.
+        join_token: If given, a directory without a fleet joins the token's, and does not start one.
 
     Raises:
         BorealError, OSError: The service cannot start; for example, its directory or a port is in use.
@@ -130,7 +133,7 @@ def run_service(
         try:
             return await serve_host(
                 settings, stop, reload, announce, notifier.notify,
-                shows_secret=shows_secret, host_count=host_count, log_names=log_names,
+                shows_secret=shows_secret, host_count=host_count, log_names=log_names, join_token=join_token,
             )  # fmt: skip
         finally:
             watchdog.cancel()
@@ -155,6 +158,7 @@ async def serve_host(
     shows_secret: bool = False,
     host_count: int = 0,
     log_names: LogNames | None = None,
+    join_token: str = "",
 ) -> bool:
     """Start the parts of a host, wait for `stop`, a restart or a failure, and stop them in the reverse order.
 
@@ -173,7 +177,7 @@ async def serve_host(
             return task
 
         # A host may have to wait for the others before it has a place in the fleet.
-        stopped, placed = spawn(stop.wait()), spawn(confirm_address(settings))
+        stopped, placed = spawn(stop.wait()), spawn(_take_place(settings, join_token))
         await asyncio.wait([stopped, placed], return_when=asyncio.FIRST_COMPLETED)
         if stop.is_set():
             return False
@@ -249,6 +253,13 @@ async def serve_host(
         notify("STOPPING=1")
         ended.pop().result()  # raises the error of a task that has failed
     return fleet.restart_wanted.is_set() and not stop.is_set()
+
+
+async def _take_place(settings: ServiceSettings, join_token: str) -> ServiceSettings:
+    """Join the token's fleet if there is a token, and return the result of `confirm_address`."""
+    if join_token:
+        await join_unattended(settings, join_token)
+    return await confirm_address(settings)
 
 
 async def _open_ports(

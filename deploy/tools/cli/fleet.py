@@ -68,19 +68,24 @@ def init(config_file: Path | None) -> None:
 
 @fleet.command()
 @_data
-@click.option("--list", "lists", is_flag=True, help="List the fleet's unused tokens instead, without their secrets.")
+@click.option("--reusable", is_flag=True, help="Print a token with which any number of hosts can join.")
+@click.option("--list", "lists", is_flag=True, help="List the fleet's valid tokens instead, without their secrets.")
 @click.option("--revoke", metavar="ID", help="End the token with this ID instead. The token itself works too.")
-def token(data: Path | None, lists: bool, revoke: str | None) -> None:
+def token(data: Path | None, reusable: bool, lists: bool, revoke: str | None) -> None:
     """Print a token with which one host can join.
 
     It lasts for an hour, or until this host restarts or is removed, or a rotation starts.
+
+    A reusable token works through any host, and is meant for BOREAL_JOIN_TOKEN of `boreal serve`. It lasts until it is
+    revoked, a rotation starts, the fleet is recovered or restored, or the access key or host that has requested it is
+    removed. A drain of that host does not end it.
     """
-    from deploy.control.fleet.commands import LIST_TOKENS, REVOKE_TOKEN, TOKEN
+    from deploy.control.fleet.commands import LIST_TOKENS, REUSABLE_TOKEN, REVOKE_TOKEN, TOKEN, OnBehalf
     from deploy.control.fleet.join_tokens import token_id
     from deploy.server.text_tables import show, table
 
-    if lists and revoke is not None:
-        raise click.UsageError("--list and --revoke cannot be combined")
+    if reusable + lists + (revoke is not None) > 1:
+        raise click.UsageError("--reusable, --list and --revoke cannot be combined")
     admin = fleet_admin(data)
     if revoke is not None:
         _, slash, secret = revoke.strip().rpartition("/")
@@ -91,10 +96,13 @@ def token(data: Path | None, lists: bool, revoke: str | None) -> None:
         tokens, silent = admin.ask(LIST_TOKENS, True)
         listing = table("ID", "issued by", "requested by", "expires in")
         for each in tokens:
-            listing.add_row(each.id, each.issuer, each.requester, f"{each.remaining_seconds // 60} min")
+            expiry = "never (reusable)" if each.is_reusable else f"{each.remaining_seconds // 60} min"
+            listing.add_row(each.id, each.issuer, each.requester, expiry)
         show(listing)
         if silent:
             click.echo(f"warning: these hosts have not reported their tokens: {', '.join(silent)}", err=True)
+    elif reusable:
+        click.echo(admin.ask(REUSABLE_TOKEN, OnBehalf()))
     else:
         click.echo(admin.ask(TOKEN, True))
 

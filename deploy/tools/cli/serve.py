@@ -9,7 +9,7 @@ from typing import Any, NoReturn
 
 import click
 
-from deploy.server.config import load_settings
+from deploy.server.config import JOIN_TOKEN_VARIABLE, load_settings
 from deploy.tools.cli.errors import print_error
 from deploy.tools.cli.options import file_option, seconds_option, wan_option
 from deploy.tools.cli.remembered import recall, remember
@@ -39,7 +39,8 @@ def serve(**given: Any) -> None:
     """Run many clusters behind Aurora DSQL's API, in the foreground.
 
     A cluster runs only while it is in use. One host is a fleet of one, whose clusters are single nodes. They get three
-    members when enough hosts have joined (see `boreal fleet token`).
+    members when enough hosts have joined (see `boreal fleet token`). With a token in BOREAL_JOIN_TOKEN, a host whose
+    directory is empty first joins that fleet, and waits for it if need be.
 
     The directory remembers these options for the next start, but none with --config, unless that comes with --regions.
 
@@ -51,6 +52,7 @@ def serve(**given: Any) -> None:
     require_linux("`boreal serve`")
     from deploy.control.service.settings import ServiceSettings
 
+    join_token = os.environ.pop(JOIN_TOKEN_VARIABLE, "").strip()  # No child process may inherit it.
     options = recall(given, ServiceSettings().data_directory)
     flags = dict(options)
     config_file, regions, zones, wan = (flags.pop(name) for name in ("config_file", "regions", "zones", "wan"))
@@ -69,6 +71,8 @@ def serve(**given: Any) -> None:
 
         if given["region"] or settings.fleet_host:
             raise click.UsageError("--regions cannot be combined with --region or the setting fleet_host")
+        if join_token:
+            raise click.UsageError(f"--regions cannot be combined with {JOIN_TOKEN_VARIABLE}")
         if settings.isolate_accounts:
             raise click.UsageError("--regions cannot be combined with the setting isolate_accounts")
         names = [load_settings(ServiceSettings, None, {}, {"region": each}).region for each in regions.split(",")]
@@ -79,7 +83,7 @@ def serve(**given: Any) -> None:
         raise click.UsageError(f"{'--zones' if zones else '--wan'} requires --regions")
     else:
         try:
-            must_restart = run_service(settings, announce, shows_secret=shows_secret)
+            must_restart = run_service(settings, announce, shows_secret=shows_secret, join_token=join_token)
         except Fenced as error:
             print_error(error)
             sys.exit(EXIT_JOURNAL)  # systemd does not start it again

@@ -220,3 +220,21 @@ def test_an_interrupted_creation_can_be_repeated(tmp_path: Path, monkeypatch: py
     settings.fleet_key_file.unlink()
     with pytest.raises(ConfigError, match="already belongs"):
         asyncio.run(found(settings))
+
+
+def test_an_erased_host_is_given_up_also_at_another_address(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def host(name: str, address: str) -> Host:
+        return Host(name=name, region="north", zone="", address=address, port=7400)
+
+    statuses = [
+        HostStatus(host("h-old", "10.9.9.1"), "silent", 1, label="h0.h-old"),
+        HostStatus(host("h-new", "10.0.0.0"), "up", 0, label="h0.h-new"),
+        HostStatus(host("h-down", "10.0.0.1"), "silent", 1, label="h1"),
+        HostStatus(host("h-other", "10.9.9.2"), "silent", 1, label="unlisted"),
+    ]
+    rollout = Rollout(read(tmp_path), tmp_path, tmp_path, lambda: tmp_path, say := Mock())
+    answer = msgspec.json.encode(FleetStatus(statuses, [], [], [])).decode()
+    monkeypatch.setattr(rollout.remotes["h0"], "run", run := Mock(return_value=answer))
+    rollout._drain_predecessors("h0")
+    assert [each.args[0].split()[3] for each in run.call_args_list if "drain" in each.args[0]] == ["h-old"]
+    assert "run `boreal fleet drain unlisted`" in say.call_args.args[0]

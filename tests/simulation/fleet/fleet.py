@@ -97,12 +97,14 @@ class Host:
         release: The name of the build that it runs from its next start.
         service: The process of its service, which may have ended.
         is_enabled: Whether the service is started again after a failure.
+        join_token: If set, the service joins by itself with this token.
     """
 
     def __init__(self, fleet: Fleet, computer: Computer, settings: ServiceSettings) -> None:
         self.fleet, self.computer, self.settings = fleet, computer, settings
         self.region, self.directory = settings.region, settings.directory
         self.release, self.name = fleet.release, ""
+        self.join_token = ""
         self.service: Process | None = None
         self.is_enabled = self.is_serving = self._may_rejoin = False
 
@@ -124,12 +126,14 @@ class Host:
 
     def _serve(self) -> int:
         def announce(_: str) -> None:
-            self.is_serving = True
+            self.is_serving, self.name = True, read_host(self.directory).name
             trace(f"serves as {self.name}")
 
         self.directory.parent.mkdir(exist_ok=True)
         prepare_directory(self.settings)
         directories = [each.directory for each in self.fleet.hosts]
+        if self.join_token:
+            return programs.serve(self.settings, self.release, announce, self.join_token)
         if not self.settings.fleet_key_file.exists() or (self._may_rejoin and needs_token(self.settings, directories)):
             self._join()
         self.name = read_host(self.directory).name

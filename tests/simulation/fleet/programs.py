@@ -147,14 +147,14 @@ class Processes:
         return machine.Exit(process.status, output.getvalue().encode())
 
 
-def serve(settings: ServiceSettings, release: str, announce: Callable[[str], None]) -> int:
+def serve(settings: ServiceSettings, release: str, announce: Callable[[str], None], join_token: str = "") -> int:
     """Do what `run_service` does, in the calling process."""
 
     async def run() -> None:
         stop, reload = asyncio.Event(), asyncio.Event()
         for number, event in ((signal.SIGTERM, stop), (signal.SIGHUP, reload)):
             asyncio.get_running_loop().add_signal_handler(number, event.set)
-        await serve_host(settings, stop, reload, announce)
+        await serve_host(settings, stop, reload, announce, join_token=join_token)
 
     vars(identity)["_release"] = lambda: release
     machine.install(Machine(Processes()))
