@@ -167,7 +167,7 @@ def test_three_containers_survive_the_loss_and_the_move_of_one(podman: Podman) -
 
     # Only the service itself, and the init that has started it, were given the token.
     secret = compose.token.rpartition("/")[2]
-    holders = podman("exec", "h2", "sh", "-c", f"grep -ls {secret} /proc/*/environ || true").split()
+    holders = podman("exec", "h2", "sh", "-c", f"grep -ls {secret} /proc/[0-9]*/environ || true").split()
     commands = [podman.attempt("exec", "h2", "cat", each.replace("environ", "cmdline")).stdout for each in holders]
     assert all("serve" in each.split("\0") for each in commands if each), commands
     assert podman.attempt("exec", "h2", "grep", "-rqD", "skip", secret, "/var/lib/boreal").returncode == 1

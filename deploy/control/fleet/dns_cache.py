@@ -32,11 +32,13 @@ class _Name:
     """What is known of one name. Times are on the monotonic clock.
 
     Attributes:
-        addresses: The latest answer, in the order in which to try it.
+        addresses: The latest answer. The address that has last worked is first.
+        failed: Those that have been tried in vain since then.
         problem: Why the latest lookup has failed, or "".
     """
 
     addresses: list[str] = field(default_factory=list)
+    failed: set[str] = field(default_factory=set)
     answered_at: float = -math.inf
     lookup: asyncio.Future[list[str]] | None = None
     problem: str = ""
@@ -85,12 +87,19 @@ class DnsCache:
             raise OSError(f"could not look up {address}: {name.problem}")
 
         # Callers try again, and then get the next address, also if it was their own timeout that ended this attempt.
-        tried = name.addresses[0]
+        if name.failed.issuperset(name.addresses):
+            name.failed.clear()
+        tried = next(each for each in name.addresses if each not in name.failed)
         try:
-            return await self._network.connect(f"{server_name}@{tried}", port, tls)
+            connection = await self._network.connect(f"{server_name}@{tried}", port, tls)
         except OSError, asyncio.CancelledError:
-            name.addresses = sorted(name.addresses, key=lambda each: each == tried)
+            name.failed.add(tried)
             raise
+
+        # Nodes use the first address, so only a success changes the order.
+        name.addresses = sorted(name.addresses, key=lambda each: each != tried)
+        name.failed.clear()
+        return connection
 
     def _use(self, host: str) -> _Name:
         """Return what is known of a name, and start a lookup if that is out of date."""
