@@ -118,7 +118,7 @@ MINUTES := 30
 fuzz: $(VENV)/.release-ready
 	$(BIN)/python -m tests.fuzz --minutes $(MINUTES) $(TESTS)
 
-# Test installation, upgrade and replacement on hosts with systemd and sshd (docs/guides/install.md). This needs
+# Test installation, upgrade and replacement on hosts with systemd and sshd (docs/reference/hosts.md). This needs
 # root and the Debian packages mmdebstrap, systemd-container, iproute2, nftables and openssh-client.
 hosts: $(VENV)/.release-ready
 	$(BIN)/python -m pytest -m release tests/hosts

@@ -11,7 +11,7 @@
 #
 # The last command deletes the data. `cluster create` prints a URL for containers in this network. From this machine,
 # use its user and password with 127.0.0.1, port 5432, 5433 or 5434, and sslmode=require. To run on separate machines,
-# see docs/guides/install.md.
+# see docs/reference/install.md.
 
 name: boreal
 

@@ -69,6 +69,17 @@ nav:
       - docs/reference/metrics.md
       - docs/reference/errors.md
       - docs/reference/sys.md
+      - docs/reference/install.md
+      - docs/reference/hosts.md
+      - docs/reference/upgrades.md
+      - docs/reference/serve.md
+      - docs/reference/fleet.md
+      - docs/reference/quotas.md
+      - docs/reference/backups.md
+      - docs/reference/restore.md
+      - docs/reference/recovery.md
+      - docs/reference/troubleshoot.md
+      - docs/reference/corruption.md
       - docs/reference/connections.md
       - docs/reference/authentication.md
       - docs/reference/iam.md

@@ -51,7 +51,7 @@ class MemberRemoved(NodeFatal):
 class HistoryDiffers(NodeFatal):
     """This member and others have committed different transactions, because some have run from old disk images."""
 
-    next_step = "Keep all data directories, and follow docs/guides/backups.md#old-disk-images."
+    next_step = "Keep all data directories, and follow docs/reference/recovery.md#old-disk-images."
 
 
 class DirectoryLost(NodeFatal):

@@ -1,4 +1,4 @@
-"""The inventory of a fleet, which gives each host's `boreal serve` its settings (docs/guides/install.md)."""
+"""The inventory of a fleet, which gives each host's `boreal serve` its settings (docs/reference/hosts.md)."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ def read_inventory(file: Path) -> Inventory:
     """Read and check an inventory. Raise ConfigError."""
     try:
         if "cluster" in (content := tomllib.loads(file.read_text("utf-8"))):
-            raise ConfigError("it describes a single cluster; move that into a fleet as in docs/guides/install.md")
+            raise ConfigError("it describes a single cluster; move that into a fleet as in docs/reference/upgrades.md")
         inventory = msgspec.convert(content, Inventory)
         if len({host.address for host in inventory.hosts.values()}) < len(inventory.hosts):
             raise ConfigError("two hosts have the same address")

@@ -95,7 +95,7 @@ class Remote:
             elif done.returncode == _SSH_FAILED:
                 failure.next_step = (
                     f"Check that `ssh {self._destination} sudo true` works without a password. Choose the user, port "
-                    "and key in ~/.ssh/config, or with the host's `ssh` in the inventory (docs/guides/install.md)."
+                    "and key in ~/.ssh/config, or with the host's `ssh` in the inventory (docs/reference/hosts.md)."
                 )
             raise failure
         return done.stdout.decode(errors="replace")

@@ -597,7 +597,7 @@ SingleNodeConfig = msgspec.defstruct(
     forbid_unknown_fields=True,
 )
 """The settings that a user can give a node."""
-MOVE_GUIDE = "docs/guides/install.md#moving-a-hand-made-cluster-into-a-fleet"
+MOVE_GUIDE = "docs/reference/upgrades.md#moving-a-hand-made-cluster-into-a-fleet"
 _REMOVED_SETTINGS = {
     "workers": "it is now processes",
     "copies_max": "it is now forked_workers_max",

@@ -72,7 +72,7 @@ class DirectoryOfOtherRole(BorealError):
     sqlstate = "55000"
     next_step = (
         "Use another directory. Only a fleet runs storage nodes and gateways; to move a cluster into one, see "
-        "docs/guides/install.md."
+        "docs/reference/upgrades.md."
     )
 
 

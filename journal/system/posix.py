@@ -1,4 +1,4 @@
-"""The portable operating system layer, written for macOS. docs/guides/install.md lists its gaps."""
+"""The portable operating system layer, written for macOS. docs/reference/install.md lists its gaps."""
 
 from __future__ import annotations
 

@@ -3,7 +3,7 @@
 Method: a real node writes rows whose content is a function of their id, so that wrong results can be recognized. Its
 files are then damaged as a failing disk or a power failure would damage them, and the node is restarted. Two outcomes
 are allowed. Either every acknowledged row is present and correct and `boreal data verify` passes, or the node stops
-with the exit status that docs/guides/troubleshoot.md gives for the case and names the file.
+with the exit status that docs/reference/troubleshoot.md gives for the case and names the file.
 
 Power failures that lose writes before fsync need a disk that can lose them. Those tests run the node in this process on
 `tests.journal.simulated.SimulatedDisk`.

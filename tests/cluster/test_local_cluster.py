@@ -137,7 +137,7 @@ def test_start_refuses_the_settings_and_the_directory_of_a_member(tmp_path: Path
         done = paste(f"{start} {options}")
         assert done.returncode == 1
         assert problem in done.stderr
-        assert "install.md#moving-a-hand-made-cluster-into-a-fleet" in done.stderr
+        assert "upgrades.md#moving-a-hand-made-cluster-into-a-fleet" in done.stderr
     try:  # the attempts have changed nothing that the members need
         for name in ("n1", "n3"):
             made.start(name)

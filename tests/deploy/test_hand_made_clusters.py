@@ -1,6 +1,6 @@
 """Goal: a hand-made cluster of 0.2.0 becomes a cluster of a fleet, with all its rows and history.
 
-Method: three members run the code of the tag v0.2.0. This release then runs the commands of docs/guides/install.md,
+Method: three members run the code of the tag v0.2.0. This release then runs the commands of docs/reference/upgrades.md,
 with the guide's paths replaced. The expected rows and changes follow from the statements.
 """
 
@@ -45,8 +45,8 @@ BULK_ROWS = 20_000
 
 def documented_commands() -> list[str]:
     """Return the guide's blocks for a running cluster, for a stopped one, and for the restore."""
-    page = (CHECKOUT / "docs/guides/install.md").read_text("utf-8")
-    section = page.partition("### Moving a hand-made cluster into a fleet")[2].partition("\n## ")[0]
+    page = (CHECKOUT / "docs/reference/upgrades.md").read_text("utf-8")
+    section = page.partition("## Moving a hand-made cluster into a fleet")[2].partition("\n## ")[0]
     return code_blocks(section.replace("\n    ", "\n"), "sh")
 
 

@@ -24,24 +24,33 @@ from tests.tiers import needs_full_node
 GUIDES = [
     "analytics",
     "as-of",
+    "backups",
     "branches",
     "cdc",
     "connect",
+    "deploy",
     "disk-space",
     "encryption",
     "erasure",
+    "fleet",
     "from-postgresql",
     "history",
     "http-sql",
+    "install",
     "isolation",
     "mcp",
+    "production",
     "scale-out",
     "secure",
+    "serve",
+    "troubleshoot",
     "usage",
     "vectors",
 ]
 WORDS_MAX = 600
 """The limit for a guide's text without its code blocks. Limits and corner cases belong in docs/reference."""
+PRODUCTION_WORDS_MAX = 1000
+"""The limit for the production guide, which covers all of an operator's tasks."""
 INTRODUCTION_WORDS_MAX = 120
 """The limit for the text before the first example."""
 
@@ -70,7 +79,7 @@ def read_guide(name: str) -> str:
     return (ROOT / "docs" / "guides" / f"{name}.md").read_text("utf-8")
 
 
-def shape_faults(page: str) -> list[str]:
+def shape_faults(page: str, words_max: int = WORDS_MAX) -> list[str]:
     """Return a message for each rule that a guide breaks."""
     faults = []
     opening = page.partition("\n## ")[0]
@@ -80,14 +89,15 @@ def shape_faults(page: str) -> list[str]:
         faults.append("put an example that the reader can run before the first section")
     if not 0 < len(introduction.split()) <= INTRODUCTION_WORDS_MAX or re.search(r"^[-|] ", introduction, re.MULTILINE):
         faults.append(f"state the task first, in sentences of at most {INTRODUCTION_WORDS_MAX} words in all")
-    if (words := len(CODE_BLOCK.sub("", page).split())) > WORDS_MAX:
-        faults.append(f"move limits and corner cases to docs/reference: {words} words are more than {WORDS_MAX}")
+    if (words := len(CODE_BLOCK.sub("", page).split())) > words_max:
+        faults.append(f"move limits and corner cases to docs/reference: {words} words are more than {words_max}")
     return faults
 
 
 @pytest.mark.parametrize("name", GUIDES)
 def test_a_guide_is_short_and_begins_with_a_task_and_an_example(name: str) -> None:
-    assert shape_faults(read_guide(name)) == []
+    words_max = PRODUCTION_WORDS_MAX if name == "production" else WORDS_MAX
+    assert shape_faults(read_guide(name), words_max) == []
 
 
 @pytest.mark.parametrize(

@@ -207,8 +207,8 @@ def bucket_for(operator: Operator) -> Iterator[dict[str, str]]:
 
 
 def start_backup(machine: Machine, variables: dict[str, str], public_key: str = "") -> None:
-    """Follow "Under systemd" in docs/guides/backups.md. Without a key, the node's KMS key protects the backup."""
-    [text] = code_blocks((ROOT / "docs/guides/backups.md").read_text("utf-8"), "ini")
+    """Follow "Under systemd" in docs/reference/backups.md. Without a key, the node's KMS key protects the backup."""
+    [text] = code_blocks((ROOT / "docs/reference/backups.md").read_text("utf-8"), "ini")
     text = text.replace("age1…", public_key) if public_key else text.replace("--encrypt-to age1…", "")
     lines = [text, *(f"{name}={value}" for name, value in variables.items())]
     (machine.root / "etc/boreal/backup.env").write_text("\n".join(lines) + "\n")

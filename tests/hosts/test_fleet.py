@@ -57,7 +57,7 @@ class Operator:
         self.machines, self.inventory, self.kept = machines, directory / "fleet.toml", directory / "fleet"
         self.by_name = {machine.name: machine for machine in machines.all}
         self.package = build(machines.base.parent / "packages")
-        page = (ROOT / "docs/guides/install.md").read_text("utf-8")
+        page = (ROOT / "docs/reference/hosts.md").read_text("utf-8")
         [example] = [block for block in code_blocks(page, "toml") if block.startswith("# fleet.toml")]
         self.inventory.write_text(example.replace("idle_seconds = 60", "idle_seconds = 1"))
 

@@ -1,4 +1,4 @@
-"""Move the cluster of an older inventory into a fleet on the same hosts, following docs/guides/install.md.
+"""Move the cluster of an older inventory into a fleet on the same hosts, following docs/reference/upgrades.md.
 
 Method: the last build whose `boreal hosts` deployed single clusters installs one on three hosts with systemd.
 """

@@ -37,7 +37,8 @@ def operator(tmp_path: Path) -> Iterator[Operator]:
 def test_twenty_clusters_return_from_s3(operator: Operator, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     page, machines = (ROOT / "docs/guides/backups.md").read_text("utf-8"), operator.machines
     [settings] = [block for block in code_blocks(page, "toml") if "restore_public_key" in block]
-    [command] = [block for block in code_blocks(page, "sh") if block.startswith("boreal fleet restore")]
+    reference = (ROOT / "docs/reference/restore.md").read_text("utf-8")
+    [command] = [block for block in code_blocks(reference, "sh") if block.startswith("boreal fleet restore")]
     settings = settings.replace("age1…", make_key(tmp_path / "fleet-restore.key"))
     settings += f'\nbackup_seconds = 60\nkms_keys_allowed = ["file:{KEY_FILE}"]\n'
     operator.inventory.write_text(operator.inventory.read_text().replace("[hosts]", f"{settings}[hosts]"))

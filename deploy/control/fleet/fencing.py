@@ -44,7 +44,7 @@ class Fenced(ConfigError):
     """The fleet has continued without this host."""
 
     next_step = (
-        "Its files are unchanged, and may have commits that the fleet lacks; see docs/guides/backups.md#hosts-that-"
+        "Its files are unchanged, and may have commits that the fleet lacks; see docs/reference/recovery.md#hosts-that-"
         "return. To use this machine again, move the directory away, and add it as a new host."
     )
 

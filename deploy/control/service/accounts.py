@@ -46,7 +46,7 @@ _Count = Annotated[int, msgspec.Meta(ge=0, le=1 << 60)] | None
 
 
 class Quotas(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """The limits of one account. None means the default. docs/guides/serve.md describes them."""
+    """The limits of one account. None means the default. docs/reference/quotas.md describes them."""
 
     bytes: _Count = None
     clusters: _Count = None

@@ -140,7 +140,7 @@ class RangesReport:
         if self.has_wrong:
             lines.append(
                 "To replace a wrong replica, stop its node, delete the range's directory (`boreal data verify` on that "
-                'node names it), and start the node. See "Verifying ranges" in docs/guides/backups.md.'
+                'node names it), and start the node. See "Verifying ranges" in docs/reference/corruption.md.'
             )
         return "\n".join([*lines, *(_integrity_lines(self.integrity) if self.integrity is not None else ())])
 
@@ -169,7 +169,7 @@ def _integrity_lines(integrity: Integrity) -> Iterator[str]:
     for database, table in integrity.tables_to_reindex:
         yield f"To repair the index entries, run in database {database}: REINDEX TABLE {table};"
     if count:
-        yield 'See "Repairing violations" in docs/guides/troubleshoot.md.'
+        yield 'See "Repairing violations" in docs/reference/corruption.md.'
 
 
 def verify_directory(directory: Path, fetch_base: FetchBase | None = None) -> Report:

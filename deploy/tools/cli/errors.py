@@ -194,7 +194,7 @@ def _specific_hint(error: BaseException) -> str | None:
             return next_step
     if "; " in str(error):  # by convention, advice follows a semicolon
         return ""
-    return 'See "The node exits" in docs/guides/troubleshoot.md.' if isinstance(error, NodeFatal) else None
+    return 'See "The node exits" in docs/reference/troubleshoot.md.' if isinstance(error, NodeFatal) else None
 
 
 def running_demos() -> dict[Path, int]:

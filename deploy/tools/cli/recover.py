@@ -21,7 +21,7 @@ def recover(data: Path, config_file: Path | None, yes: bool) -> None:
 
     The directory keeps its tables and their history, and cannot rejoin its cluster. Transactions that had not reached
     this member are missing. A member that has no tables only completes its journal, which you can then add to an
-    existing backup. See docs/guides/backups.md#opening-one-members-files.
+    existing backup. See docs/reference/recovery.md#opening-one-members-files.
     """
     from deploy.server.node.recovery import recover_member
 

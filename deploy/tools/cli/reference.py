@@ -429,7 +429,7 @@ message, SQLSTATE and error position.
   ([details](../concepts/transactions.md#unknown-commit-outcomes-40003)).
 - `57P01`, `57P03` and `53300`: the node cannot serve the connection now. Reconnect later.
 
-The exit statuses of the process are described in [Troubleshooting](../guides/troubleshoot.md#the-node-exits).
+The exit statuses of the process are described in [Troubleshooting](troubleshoot.md#the-node-exits).
 
 ## SQLSTATEs
 

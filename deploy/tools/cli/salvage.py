@@ -26,7 +26,7 @@ def salvage(directory: Path, source: Path | None, config_file: Path | None, as_j
 
     DIRECTORY becomes the data directory of a single node, with everything that can be read from the old node's tables
     and journal, but without their history. The old directory is not changed. The output says what may be missing. See
-    docs/guides/troubleshoot.md.
+    docs/reference/corruption.md.
     """
     from deploy.server.backup.listing import exact_time
     from deploy.server.node.salvage import salvage as save

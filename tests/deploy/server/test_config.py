@@ -225,7 +225,7 @@ def test_a_setting_of_clusters_is_refused_with_the_way_into_a_fleet(key: str, fi
     for sources in ((file, {}, {}), (None, {f"BOREAL_{key.upper()}": "1"}, {}), (None, {}, {key: 1})):
         with pytest.raises(ConfigError, match=f"{key} is for clusters of several nodes") as raised:
             load(*sources)
-        assert "install.md#moving-a-hand-made-cluster-into-a-fleet" in raised.value.next_step
+        assert "upgrades.md#moving-a-hand-made-cluster-into-a-fleet" in raised.value.next_step
 
 
 @pytest.mark.parametrize(

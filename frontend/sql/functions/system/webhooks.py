@@ -37,5 +37,5 @@ def resend_webhook_failures(context: Context, name: str) -> Generator[float, Non
 
 @scalar("sys.resume_webhook(text)", context=True, blocking=True)
 def resume_webhook(context: Context, name: str) -> Generator[float]:
-    """Resume a webhook paused by a [restore](../guides/backups.md#after-a-restore), from its backed-up position."""
+    """Resume a webhook paused by a [restore](restore.md#after-a-restore), from its backed-up position."""
     yield from context.system.change_webhooks("resume_webhook", name)

@@ -49,7 +49,7 @@ def set_aside(fleet: Fleet) -> list[Path]:
 
 
 def back_up(kept: Path, target: Path) -> None:
-    """Open a member's files as docs/guides/backups.md describes, and back them up."""
+    """Open a member's files as docs/reference/recovery.md describes, and back them up."""
     boreal("node", "recover", "--yes", "--data", kept / "data")
     with Server(kept):
         boreal("data", "backup", target, "--data", kept / "data")
@@ -95,7 +95,7 @@ def test_the_only_copy_of_lost_commits_is_reported_and_kept(tmp_path: Path, is_c
         fleet.start(A)
         assert [fleet.run(number, cluster, ROWS) for number in HOSTS] == [[(2, 1000)]] * 3
         until(lambda: all(any(one.revoked_at for one in each.all()) for each in keys))
-        until(lambda: all("backups.md#old-disk-images" in each for each in fleet.status().problems))
+        until(lambda: all("recovery.md#old-disk-images" in each for each in fleet.status().problems))
         status = boreal("fleet", "status", "--data", fleet.data(B), status=1)
         assert "commits that their clusters lack" in status
         assert ("changes that the fleet has lost" in status) == is_changed

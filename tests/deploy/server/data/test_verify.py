@@ -1,7 +1,7 @@
 """`boreal data verify` checks indexes, constraints and row counts against the rows.
 
 Method: a data directory in which an earlier build committed duplicates (kept/duplicates.sql), repaired with the
-statements of docs/guides/troubleshoot.md; and a healthy database into which one faulty event at a time is applied.
+statements of docs/reference/corruption.md; and a healthy database into which one faulty event at a time is applied.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ def test_the_number_of_named_violations_is_bounded(old: Server, monkeypatch: pyt
 
 
 def test_the_documented_repair_works(old: Server) -> None:
-    section = (ROOT / "docs" / "guides" / "troubleshoot.md").read_text().partition("### Repairing violations")[2]
+    section = (ROOT / "docs" / "reference" / "corruption.md").read_text().partition("## Repairing violations")[2]
     repair = section[section.index("BEGIN;") : section.index("COMMIT;") + len("COMMIT;")]
     with old, old.connect() as first, old.connect(dbname="other") as other:
         first.execute(repair)

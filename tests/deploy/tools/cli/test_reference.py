@@ -87,7 +87,7 @@ def test_every_error_class_is_documented() -> None:
 
 
 def test_every_exit_status_is_documented() -> None:
-    page = (reference.ROOT / "docs" / "guides" / "troubleshoot.md").read_text("utf-8")
+    page = (reference.ROOT / "docs" / "reference" / "troubleshoot.md").read_text("utf-8")
     for status in (
         0,
         exit_status.EXIT_ERROR,
