@@ -20,6 +20,7 @@ from deploy.control.service.clusters import Survey
 from deploy.control.service.model import AccountId
 from deploy.control.service.prices import Prices
 from deploy.control.service.wake_file import ScrubNote
+from deploy.server.admin.api import ErasureOrder, ErasureStatus
 from deploy.server.data_directory import holder
 from deploy.server.debug.log_copy import Entry
 from frontend.wire.auth.access_keys import AccessKey, Trust
@@ -253,6 +254,9 @@ REVOKE_KEY = changes(Kind[str, tuple[AccessKey, list[str]]]("revoke access key")
 CLIENT_FILES = reads(Kind[bool, ClientFiles]("client files"))
 FLEET_KEY = grants(Kind[OnBehalf, str]("save key"))
 """Returns the text of fleet.key."""
+ERASE_HISTORY = changes(Kind[tuple[str, ErasureOrder], ErasureStatus]("erase history"))
+ERASURE_STATUS = reads(Kind[str, ErasureStatus]("erasure status"))
+"""Both take the ID of any account's cluster, and wake it."""
 LIST_ACCOUNTS = reads(Kind[bool, dict[str, Account]]("list accounts"))
 SET_QUOTAS = changes(Kind[tuple[AccountId, dict[str, int | None]], bool]("set quotas"))
 """Changes some fields of an account's `Quotas`."""

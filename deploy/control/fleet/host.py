@@ -24,6 +24,7 @@ from deploy.control.fleet.control import Control
 from deploy.control.fleet.credentials import Credentials
 from deploy.control.fleet.diagnostics import Diagnostics
 from deploy.control.fleet.dns_cache import DnsCache
+from deploy.control.fleet.erasure_requests import ErasureRequests
 from deploy.control.fleet.fencing import Fence
 from deploy.control.fleet.growth import Growth
 from deploy.control.fleet.host_keys import JOIN, LINK, PROXY
@@ -170,6 +171,7 @@ class FleetHost:
         self.guard: Callable[[AwsService], AwsService] = self._registry.guard
         self.operator = OperatorApi(context, self._registry)
         Credentials(context, admission, self._publish_now)
+        ErasureRequests(context)
         AccountRequests(context, self._registry, self.metering)
         Diagnostics(context)
         self.audit_replication: Replication = AuditReplicator(

@@ -4,18 +4,22 @@ from __future__ import annotations
 
 import sys
 import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from pathlib import Path
 from typing import Any, Literal
 
 import click
 import msgspec
 
-from deploy.server.admin.api import ControlError, ErasureOrder, ErasureStatus, keep_awake, send_erasure_request
+from deploy.server.admin.api import ErasureOrder, ErasureStatus, keep_awake, send_erasure_request
 from deploy.server.data.branches import update_branches
 from deploy.tools.cli.backup import open_backup
-from deploy.tools.cli.discovery import node_directory
+from deploy.tools.cli.discovery import fleet_client, node_directory
 from deploy.tools.cli.errors import CommandError, NumberRange, explain
+from deploy.tools.cli.fleet_admin import fleet_admin, is_fleet_elsewhere
 from deploy.tools.cli.options import (
     DefaultCommandGroup,
     become_account,
@@ -34,6 +38,7 @@ SLOT_GRACE_SECONDS = 10.0
 UNREACHABLE_SECONDS_MAX = 15.0
 """How long the command keeps asking after an error, for example during an election."""
 
+Send = Callable[[ErasureOrder], ErasureStatus]
 _STATES = {
     "finished": "finished",
     "silent": "no report yet; it may be down, or run a release without erasure",
@@ -126,27 +131,33 @@ def erase(
     data is not changed. The journal's last 15 minutes (three times conflict_window_seconds) are always kept, so erasing
     up to now takes that long. Nodes that are down erase when they return.
 
+    With --cluster and an operator's dsql.env, all but --expire-backups works from any machine.
+
     Exit status: 0 if every node has finished, even if backups or branches still hold old values; 1 otherwise.
     """
     from deploy.server.backup.listing import exact_time
 
-    become_account(directory := node_directory(data, cluster))
+    directory = None
+    if cluster is None or data is not None or not is_fleet_elsewhere():
+        become_account(directory := node_directory(data, cluster))
+    elif expire_backups:
+        raise click.UsageError("--expire-backups needs a member's files: run it on a host that `boreal status` lists")
     before_us = _parse_time(before) if before is not None else 0
     losses = [f"erase all history before {before}"] if before_us else []
     losses += ["invalidate the slots that need it"] * expire_slots + ["delete earlier restore points"] * expire_backups
-    question = f"Irrevocably {', and '.join(losses)}, in the cluster of {directory}?"
+    question = f"Irrevocably {', and '.join(losses)}, in the cluster {f'of {directory}' if directory else cluster}?"
     if losses and not yes and not click.confirm(question, err=True):
         raise CommandError("nothing was changed", "Answer y, or pass --yes.")
-    with keep_awake(directory):
-        update_branches(directory)
-        status = send_erasure_request(directory, ErasureOrder(before_us))
+    with _at_node(directory) if directory else _in_fleet(cluster or "") as send:
+        status = send(ErasureOrder(before_us))
         if not status.before_us:
             raise CommandError("no erasure has been requested", "Give a time with --before.")
         click.echo(f"erasing the history before {exact_time(status.before_us)}", err=True)
-        status = _wait(directory, status, seconds_max, expire_slots)
+        status = _wait(send, status, seconds_max, expire_slots)
         unfinished = _unfinished(status)
+        expired_from = directory if expire_backups else None
         backups = {
-            target: "may hold old values" if unfinished else _check_backup(target, directory, status, expire_backups)
+            target: "may hold old values" if unfinished else _check_backup(target, status, expired_from)
             for target in targets or status.backups
         }
     if as_json:
@@ -167,6 +178,28 @@ def erase(
     click.echo(f"The history before {exact_time(status.before_us)} has been erased on all nodes of the cluster.")
 
 
+@contextmanager
+def _at_node(directory: Path) -> Iterator[Send]:
+    with keep_awake(directory):
+        update_branches(directory)
+        yield partial(send_erasure_request, directory)
+
+
+@contextmanager
+def _in_fleet(cluster: str) -> Iterator[Send]:
+    from deploy.control.fleet.commands import ERASE_HISTORY, ERASURE_STATUS
+    from deploy.control.service.client import cluster_id
+
+    admin, identifier = fleet_admin(None), cluster_id(fleet_client(None).locate(cluster)[1])
+
+    def send(order: ErasureOrder) -> ErasureStatus:
+        if order == ErasureOrder():
+            return admin.ask(ERASURE_STATUS, identifier)
+        return admin.ask(ERASE_HISTORY, (identifier, order))
+
+    yield send
+
+
 def _parse_time(text: str) -> int | Literal["now"]:
     """Return "now", or microseconds since the Unix epoch. Raise UsageError if the text is no time with a zone."""
     if text == "now":
@@ -184,7 +217,7 @@ def _unfinished(status: ErasureStatus) -> list[str]:
     return [node.name for node in status.nodes if node.state in ("working", "silent")]
 
 
-def _wait(directory: Path, status: ErasureStatus, seconds_max: float, expires_slots: bool) -> ErasureStatus:
+def _wait(send: Send, status: ErasureStatus, seconds_max: float, expires_slots: bool) -> ErasureStatus:
     """Print each node's progress to standard error until all have finished or the time is up. Return the last state."""
     began = answered_at = time.monotonic()
     shown: list[str] = []
@@ -198,16 +231,16 @@ def _wait(directory: Path, status: ErasureStatus, seconds_max: float, expires_sl
         time.sleep(POLL_SECONDS)
         is_due = waited >= min(SLOT_GRACE_SECONDS, seconds_max / 2)
         try:
-            status = send_erasure_request(directory, ErasureOrder(expires_slots=expires_slots and is_due))
+            status = send(ErasureOrder(expires_slots=expires_slots and is_due))
             answered_at = time.monotonic()
-        except ControlError:
+        except BorealError:
             if time.monotonic() - answered_at > UNREACHABLE_SECONDS_MAX:
                 raise
     return status
 
 
-def _check_backup(address: str, directory: Path, status: ErasureStatus, expires: bool) -> str:
-    """Describe a backup after all nodes have finished, and expire it if asked to, which may raise BorealError."""
+def _check_backup(address: str, status: ErasureStatus, expired_from: Path | None) -> str:
+    """Describe a backup after all nodes have finished. Expire it if given a directory, which may raise BorealError."""
     from deploy.server.backup.listing import exact_time
     from deploy.server.backup.prune import expire_erased, predates_erasure
 
@@ -216,9 +249,9 @@ def _check_backup(address: str, directory: Path, status: ErasureStatus, expires:
         if not predates_erasure(target, status.journal_begins, status.finished_us):
             return "holds no erased values"
     except (BorealError, OSError) as error:
-        if expires:
+        if expired_from is not None:
             raise
         return f"may hold old values; it could not be read: {explain(error)}"
-    if not expires:
+    if expired_from is None:
         return "still holds old values; --expire-backups deletes them"
-    return f"expired; restorable from {exact_time(expire_erased(target, directory).commit_ts)}"
+    return f"expired; restorable from {exact_time(expire_erased(target, expired_from).commit_ts)}"

@@ -37,6 +37,7 @@ ADMINISTRATION = {
     "sql": ("shop -c SELECT(6*7)", "42"),
     "service sql": ("shop -c SELECT(6*7)", "42"),
     "service bill": ("--by cluster", "Total"),
+    "data history erase": ("--cluster shop --before now --yes --timeout 0", "erasing the history before"),
     "fleet status": ("shop", "full (member)"),
     "fleet quota": ("222222222222 clusters=77", "77"),
     "fleet prices": ("prices.toml", "set the prices"),
@@ -70,7 +71,7 @@ LOCAL = (
     "fleet check", "fleet deploy", "fleet upgrade", "fleet package", "fleet restore", "fleet init", "fleet join",
     "fleet recover", "fleet move", "fleet trial", "serve", "start", "stop", "demo", "sandbox ",
     # They work on a bucket, or on the files of one node.
-    "data backup ", "data branch", "data restore", "data salvage", "data scrub", "data verify", "data history erase",
+    "data backup ", "data branch", "data restore", "data salvage", "data scrub", "data verify",
     "node ", "auth cert ", "auth key ",
 )  # fmt: skip
 
@@ -122,6 +123,7 @@ def test_administration_needs_only_the_operators_files(service: Service) -> None
 
     assert Path("saved.key").read_text() == (service.directory / "fleet.key").read_text()
     assert "not an earlier copy" in run("fleet save-key prices.toml")
+    assert "FleetEraseHistory" in (service.directory / "audit.log").read_text()
     assert "last key of an operator" in run(f"auth access-key revoke {service.key.id}")
     assert "works on the files of a host" in run("data backup take bucket --cluster shop")
 

@@ -71,7 +71,7 @@ def test_variables_of_another_fleet(monkeypatch: pytest.MonkeyPatch, command: st
     here = Addresses(api_url="https://here", region="r", pg_address="", pg_port=1, ca_file="", zone="")
     Path("boreal-service", ADDRESSES_NAME).write_bytes(msgspec.json.encode(here))
     monkeypatch.setenv("AWS_ENDPOINT_URL_DSQL", "https://there")
-    refusal = "is set, but there is no access key" if command.startswith("status") else "names https://there"
+    refusal = "is set, but there is no access key" if "backup" not in command else "names https://there"
     assert f"AWS_ENDPOINT_URL_DSQL {refusal}" in boreal(command, 1)
 
 
