@@ -101,8 +101,8 @@ class Compose:
         return done.stdout + done.stderr
 
     def hosts(self) -> dict[str, str]:
-        """Return the address of each host of the fleet, by its ID."""
-        status = json.loads(self.podman("exec", "h3", "boreal", "status", "--json"))
+        """Return the address of each host of the fleet, by its ID, also while the status has a problem."""
+        status = json.loads(self.podman.attempt("exec", "h3", "boreal", "status", "--json").stdout)
         return {each["host"]["name"]: each["host"]["address"] for each in status["hosts"]}
 
 
@@ -149,7 +149,7 @@ def start_fleet(compose: Compose) -> str:
     compose.create("h3", f"{SUBNET}.13")
     until(lambda: all("could not join the fleet yet" in compose.log(name) for name in ("h2", "h3")))
     compose.podman("start", "h1")
-    compose.wait(*SERVICES)
+    compose.wait("h2", "h3")
 
     login = conninfo_to_dict(compose.podman("exec", *create).strip())
     compose.podman("exec", *write)
@@ -186,7 +186,7 @@ def test_three_containers_survive_the_loss_and_the_move_of_one(podman: Podman) -
             podman("rm", "--force", name)
             writer.wait_for_commits()
             compose.create(name, address, **variables)
-            compose.wait(*SERVICES)
+            compose.wait(name)
         assert compose.hosts() == {key: f"{SUBNET}.22" if each == "h2" else each for key, each in hosts.items()}
         podman("kill", "h3")
         writer.wait_for_commits()
