@@ -246,7 +246,7 @@ class JobRow(NamedTuple):
     kind: str
 
 
-class StatementRow(NamedTuple):
+class StatementRow(msgspec.Struct, array_like=True):
     """A row of pg_stat_statements: call count and timing of one statement for a role and database (OIDs).
 
     `number` is the query ID, which is derived from the statement's text. `dpus` is (compute, read, write, multi-region
@@ -267,6 +267,15 @@ class StatementRow(NamedTuple):
     bytes_written: int
     dpus: tuple[float, float, float, float]
     region_waits_ms: tuple[float, ...]
+
+
+class NodeStatements(msgspec.Struct, array_like=True):
+    """The statement statistics of one process. Nodes exchange this, like `NodeActivity`."""
+
+    node_id: int
+    name: str
+    region: str
+    rows: list[StatementRow]
 
 
 class UsageHour(NamedTuple):
@@ -318,6 +327,7 @@ class NodeActivity(msgspec.Struct, array_like=True):
     sessions: list[SessionRow]
     senders: list[SenderRow]  # The replication connections among `sessions`
     streams: list[SenderRow]  # The change streams of the HTTP port, which are not among `sessions`
+    region: str = ""  # Version 0.2.0 does not send it.
 
 
 Steps = Generator[float, None, Result]
@@ -465,10 +475,13 @@ class SystemInformation(Protocol):
     def name_mappings(self) -> Iterable[NameMappingRow]:
         """Return the current contents of the user name map file (pg_ident_file_mappings)."""
 
-    def activity(self) -> Sequence[NodeActivity]:
-        """Return the clients of each node of the region, and warn about nodes that do not answer.
+    def activity(self, process_id: int = 0) -> Sequence[NodeActivity]:
+        """Return the clients of each node of the cluster, and warn about nodes that do not answer.
 
         This may wait for other nodes, so a function that calls it must be registered as blocking.
+
+        Args:
+            process_id: The only session that the caller needs, or 0. The result may have others too.
         """
 
     def own_login(self) -> SessionRow:
@@ -540,8 +553,8 @@ class SystemInformation(Protocol):
     def usage(self) -> Iterable[UsageHour]:
         """Return the usage of each hour that has any, oldest first, and always that of the current hour."""
 
-    def statements(self) -> Iterable[StatementRow]:
-        """Return the rows of pg_stat_statements."""
+    def statements(self) -> Sequence[NodeStatements]:
+        """Return the statement statistics of each node of the cluster. This may wait and warn, like `activity`."""
 
     def reset_statements(self, role: int, database: int, number: int) -> None:
         """Discard the statement statistics that match a role OID, database OID, and query ID (`number`). 0 matches
@@ -613,7 +626,7 @@ class SystemInformation(Protocol):
         """Check whether SET CONSTRAINTS ALL DEFERRED NO ACTION is in effect."""
 
     def conflicts(self) -> Iterator[list[tuple[Any, ...]]]:
-        """Yield the rows of sys.conflicts (recent transaction conflicts) that the role may see, in batches.
+        """Yield the rows of sys.conflicts (recent conflicts on all nodes) that the role may see, in batches.
 
         A batch may be empty. The caller can let other sessions run between batches.
         """
@@ -655,8 +668,11 @@ class SystemInformation(Protocol):
     def lock_moves(self) -> Mapping[int, int]:
         """Return how often this region has awaited another one for each table's row locks, by storage ID."""
 
-    def locks(self) -> Iterable[LockRow]:
-        """Return all locks that sessions hold or are waiting for."""
+    def locks(self, process_id: int = 0) -> Iterable[LockRow]:
+        """Return the locks that the cluster's sessions hold or are waiting for. It works like `activity`."""
+
+    def own_wait(self) -> tuple[LockRow, list[int]] | None:
+        """Return the lock that this session awaits and the process IDs that block it, or None if it awaits none."""
 
     def blocking(self, process_id: int) -> list[int]:
         """Return the process IDs of the sessions that block the given session."""

@@ -3,8 +3,7 @@
 Each node has one row, which it rewrites a second or two after its set of databases changes. The information is
 therefore approximate, but connecting has no extra cost. Sessions that the check misses are terminated after the drop
 (`frontend.session.protocol.dropped_databases`). The row of a crashed node counts until the node restarts or is
-removed, its leased number expires, or the drop is forced. DROP DATABASE uses the rows only of nodes that it cannot ask:
-those of other regions, and silent ones.
+removed, its leased number expires, or the drop is forced. DROP DATABASE uses the rows only of nodes that do not answer.
 
 The `postgres` database cannot be dropped, so sessions in it are not recorded.
 """

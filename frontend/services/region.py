@@ -17,7 +17,8 @@ time, so a node that restarts, was cut off or was not ready does not take the ro
 partition two nodes may both have the role, so nothing that must be correct can depend on it. A single node's main
 process always has the role, also while it stalls, because its secondary processes can commit nothing without it.
 
-**Other regions.** Their SQL nodes have `distant_links`, which serve the locks (`frontend.locks.peers`) and signals.
+**Other regions.** Their SQL nodes have `distant_links`, which serve the locks (`frontend.locks.peers`), signals
+and the views of sessions, locks and statements.
 """
 
 from __future__ import annotations
@@ -94,6 +95,7 @@ class Region:
         has_distant_nodes: Whether another region has had a SQL node since this node started.
         on_change: Called when the links or `sought` may have changed.
         lost_at: The monotonic time, in seconds, at which each recently lost node was lost, by name.
+        left_at: The same for the nodes of all regions that have recently stopped on purpose.
         siblings, main: If this is one of a node's several `processes`, the names of the others, and that of
             the main process unless it is this one. Otherwise both are empty.
         is_sibling: Checks whether a node number is that of one of the `siblings`.
@@ -120,6 +122,7 @@ class Region:
         self.has_distant_nodes = False
         self.on_change: Callable[[], None] = lambda: None
         self.lost_at: dict[str, float] = {}
+        self.left_at: dict[str, float] = {}
         self.siblings: Set[str] = frozenset()
         self.main = self.fixed_coordinator = ""
         self.is_sibling: Callable[[int], bool] = lambda node_id: False
@@ -135,11 +138,6 @@ class Region:
         self._has_left = False
         self.serve(_STATE, self._on_state)
         self.serve(_LEAVE, self._on_leave)
-
-    @property
-    def is_alone(self) -> bool:
-        """Check whether no other node is live or was recently lost."""
-        return not self.links and not self.lost_at
 
     @property
     def _all_links(self) -> dict[str, Channel]:
@@ -243,6 +241,7 @@ class Region:
         if has_quorum:
             self._quorum_at = now
         self.lost_at = {name: at for name, at in self.lost_at.items() if now - at < MISSED_SECONDS}
+        self.left_at = {name: at for name, at in self.left_at.items() if now - at < MISSED_SECONDS}
         self._connect(self._roster())
         self._connect_distant({})
         self._announce()
@@ -326,6 +325,7 @@ class Region:
             links[name], channel.may_be_silent = channel, name == self.fixed_coordinator
             channel.on_closed.append(partial(self._on_closed, name))
             self.lost_at.pop(name, None)
+            self.left_at.pop(name, None)
             self.has_distant_nodes |= is_distant
             if is_distant:
                 logger.info("linked to %s in region %s", name, channel.region)
@@ -339,6 +339,7 @@ class Region:
         if (link := self._all_links.get(state.name)) is not None:
             self._end_link(state.name, link)
         self.lost_at.pop(state.name, None)
+        self.left_at[state.name] = self._monotonic()
 
     def _on_closed(self, name: str, link: Channel) -> None:
         """Connect again immediately. A link also breaks when its route changes, and the locks should outlast that."""

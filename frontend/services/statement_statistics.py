@@ -1,15 +1,16 @@
 """Call counts and execution times per statement, for pg_stat_statements.
 
 Statements that differ only in their literals or comments share an entry. When there are `STATEMENTS_MAX` entries, the
-least executed 5% are evicted, as in PostgreSQL. Sessions report their statements only if `pg_stat_statements.track` is
-enabled (`frontend.session.protocol.statement_timer`).
+least executed 5% are evicted, as in PostgreSQL, but not those that have taken the most time. Sessions report their
+statements unless `pg_stat_statements.track` is `none` (`frontend.session.protocol.statement_timer`). They only append
+to lists, which `StatementStatistics.gather` aggregates once a second.
 """
 
 from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Iterator
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from hashlib import blake2b
 from itertools import zip_longest
@@ -20,7 +21,7 @@ from typing import NamedTuple
 import msgspec
 
 from frontend.evaluation.system_information import StatementRow
-from frontend.sql.parser.fingerprint import fingerprint
+from frontend.sql.parser.fingerprint import LIFTED_CHARACTERS_MAX, fingerprint, without_comments
 from frontend.sql.parser.redaction import normalized
 from frontend.transaction.dpu import dpus
 from frontend.transaction.region_waits import CAUSES
@@ -29,12 +30,9 @@ from journal.durable_files import replace_file
 STATEMENTS_MAX = 5000
 _EVICTION_COUNT = STATEMENTS_MAX // 20
 
-LATEST_MAX = 1000
-"""Maximum number of buffered timings per statement. At this size, `StatementStatistics.add` aggregates them."""
-
-KNOWN_MAX = 1000
+KNOWN_MAX = 5000
 KNOWN_CHARACTERS_MAX = 4000
-"""Limits of the cache from SQL text to entry, per role and database: number of texts and length of a text."""
+"""Limits of the caches from SQL text to entry: the number of texts in all of them, and the length of a text."""
 
 TOOL_MARKS = ("/* boreal console */ ", "/* boreal mcp */ ")
 """The only comments that entries keep. The console and the MCP server use them to leave out their own statements."""
@@ -62,7 +60,7 @@ class _Totals(NamedTuple):
 
 
 Entry = tuple[_Key, _Totals]
-"""A statement's statistics as they are saved, or sent to another process."""
+"""A statement's statistics as they are saved."""
 
 
 @dataclass(eq=False, slots=True)
@@ -70,12 +68,17 @@ class StatementTimings:
     """Execution time statistics of one statement, in milliseconds.
 
     Attributes:
-        latest: Recent execution times in seconds, not yet aggregated. Sessions append directly until the list is full.
+        latest: Recent execution times in seconds, not yet aggregated.
+        latest_inline: The same for executions that did not wait, whose times are also their CPU times.
+        is_open: False once the entry has been evicted or reset. A session that holds it must then look it up again.
         cpu_seconds, bytes_read, bytes_written, region_seconds: Totals from the sessions' meters.
+        query_id: The statement's `queryid`, a signed 64-bit hash of its text.
     """
 
     text: str
     latest: list[float] = field(default_factory=list)
+    latest_inline: list[float] = field(default_factory=list)
+    is_open: bool = True
     calls: int = 0
     mean: float = 0.0
     squares: float = 0.0
@@ -85,11 +88,10 @@ class StatementTimings:
     bytes_read: int = 0
     bytes_written: int = 0
     region_seconds: tuple[float, ...] = (0.0,) * len(CAUSES)
+    query_id: int = field(init=False)
 
-    @property
-    def query_id(self) -> int:
-        """Return the statement's `queryid`, a signed 64-bit hash of its text."""
-        return int.from_bytes(blake2b(self.text.encode(), digest_size=8).digest(), signed=True)
+    def __post_init__(self) -> None:
+        self.query_id = int.from_bytes(blake2b(self.text.encode(), digest_size=8).digest(), signed=True)
 
     def gather(self) -> None:
         """Merge the buffered timings into the aggregates.
@@ -97,13 +99,15 @@ class StatementTimings:
         `squares` is the sum of squared deviations from the mean. Two such sums are merged with Chan's formula, which is
         numerically stable.
         """
-        runs, count = self.latest, len(self.latest)
-        if not count:
+        runs = self.latest + self.latest_inline
+        if not (count := len(runs)):
             return
         mean = sum(runs) / count
         squares = (1000 * math.dist(runs, [mean] * count)) ** 2
         self._add(count, 1000 * mean, squares, 1000 * min(runs), 1000 * max(runs))
-        runs.clear()
+        self.cpu_seconds += sum(self.latest_inline)
+        self.latest.clear()
+        self.latest_inline.clear()
 
     def merge(self, other: _Totals) -> None:
         """Add the executions that another process has counted."""
@@ -123,72 +127,76 @@ class StatementTimings:
         self.shortest = min(self.shortest, shortest)
         self.longest = max(self.longest, longest)
 
-    def close(self) -> None:
-        """Invalidate the entry by filling `latest`, so that sessions that hold it look the statement up again."""
-        self.latest[:] = [0.0] * LATEST_MAX
+
+NO_TIMINGS = StatementTimings("", is_open=False)
+"""Stands for an entry that has not been looked up yet."""
 
 
 class StatementStatistics:
-    """The statement statistics of one node since the last reset or crash."""
+    """The statement statistics of one process since the last reset or crash. The owner calls `gather` once a second."""
 
     def __init__(self) -> None:
         self._times: dict[_Key, StatementTimings] = {}
         self._known: dict[tuple[int, int], dict[str, StatementTimings]] = {}
+        self._known_count = 0
 
-    def add(self, role: int, database: int, sql: str, seconds: float) -> StatementTimings:
-        """Record one execution of a statement, and return its entry."""
-        times = self.times(role, database, sql)
-        times.latest.append(seconds)
-        if len(times.latest) >= LATEST_MAX:
-            times.gather()
-        return times
+    def known(self, role: int, database: int) -> Mapping[str, StatementTimings]:
+        """Return the cache of `times` for a role and database. It stays current, and has only open entries."""
+        return self._known.setdefault((role, database), {})
 
-    def times(self, role: int, database: int, sql: str) -> StatementTimings:
-        """Return the entry for a statement.
+    def times(self, role: int, database: int, sql: str, alias: str = "") -> StatementTimings:
+        """Return the entry for a statement, and cache it, because finding it takes longer than a short statement.
 
-        The result is cached by SQL text, because fingerprinting takes longer than running a short statement.
+        Args:
+            alias: What to cache the entry under in place of `sql`: its plan cache key.
         """
-        known = self._known.setdefault((role, database), {})
-        times = known.get(sql)
-        if times is None:
-            times = self._times_of(role, database, sql)
-            if len(sql) <= KNOWN_CHARACTERS_MAX:
-                if len(known) >= KNOWN_MAX:
-                    known.clear()
-                known[sql] = times
-        return times
+        known, alias = self._known.setdefault((role, database), {}), alias or sql
+        if (times := known.get(alias)) is not None:
+            return times
 
-    def _times_of(self, role: int, database: int, sql: str) -> StatementTimings:
+        # The event loop must not scan a very long text. The entry has only its beginning anyway.
+        sql = sql[: LIFTED_CHARACTERS_MAX + 1]
         mark = next(filter(sql.startswith, TOOL_MARKS), "")
-        text = mark + fingerprint(sql[len(mark) :], keeps_signs_and_casts=True)[0]
-        key = _Key(role, database, text)
-        times = self._times.get(key)
-        if times is None:
+        shape, _ = fingerprint(without_comments(sql[len(mark) :]), keeps_signs_and_casts=True)
+        key = _Key(role, database, normalized(sql, mark + shape))
+        if (times := self._times.get(key)) is None:
             if len(self._times) >= STATEMENTS_MAX:
                 self._evict()
-            times = StatementTimings(normalized(sql, text))
-            # To bound memory, long texts are truncated, and those with the same prefix share an entry.
-            times = self._times.setdefault(key._replace(text=times.text) if len(text) > len(times.text) else key, times)
+            times = self._times[key] = StatementTimings(key.text)
+
+        if 0 < len(alias) <= KNOWN_CHARACTERS_MAX:
+            if self._known_count >= KNOWN_MAX:
+                self._forget_known()
+            known[alias] = times
+            self._known_count += 1
         return times
 
+    def _forget_known(self) -> None:
+        for known in self._known.values():
+            known.clear()
+        self._known_count = 0
+
     def _evict(self) -> None:
-        self._gather()
-        for key in sorted(self._times, key=lambda each: self._times[each].calls)[:_EVICTION_COUNT]:
-            self._times.pop(key).close()
-        self._known.clear()
+        """Discard the least executed entries. A statement that was slow once must outlast a flood of unique texts."""
+        self.gather()
+        by_time = sorted(self._times.items(), key=lambda entry: entry[1].calls * entry[1].mean)
+        candidates = by_time[: len(by_time) * 4 // 5]
+        for key, times in sorted(candidates, key=lambda entry: entry[1].calls)[:_EVICTION_COUNT]:
+            times.is_open = False
+            del self._times[key]
+        self._forget_known()
 
-    def _gather(self) -> None:
+    def gather(self) -> None:
+        """Aggregate the timings that the sessions have buffered."""
         for times in self._times.values():
-            times.gather()
+            if times.latest or times.latest_inline:
+                times.gather()
 
-    def rows(self, *, is_multi_region: bool = False) -> Iterator[StatementRow]:
-        """Yield one pg_stat_statements row per statement that has been executed."""
-        self._gather()
-        for key, times in list(self._times.items()):
-            if not times.calls:
-                continue  # a session has looked the entry up, but no execution has finished yet
-            deviation = math.sqrt(times.squares / times.calls)
-            yield StatementRow(
+    def rows(self, *, is_multi_region: bool = False) -> list[StatementRow]:
+        """Return one pg_stat_statements row per statement of which an execution has finished."""
+        self.gather()
+        return [
+            StatementRow(
                 key.role,
                 key.database,
                 times.query_id,
@@ -198,22 +206,25 @@ class StatementStatistics:
                 times.shortest,
                 times.longest,
                 times.mean,
-                deviation,
+                math.sqrt(times.squares / times.calls),
                 times.bytes_read,
                 times.bytes_written,
                 dpus(times.cpu_seconds, times.bytes_read, times.bytes_written, is_multi_region=is_multi_region),
                 tuple([1000 * each for each in times.region_seconds]),
             )
+            for key, times in self._times.items()
+            if times.calls and times.text.strip("; ")  # Drivers test their connections with an empty query.
+        ]
 
     def entries(self) -> list[Entry]:
         """Return all statistics, for `merge`."""
-        self._gather()
+        self.gather()
         return [(key, _Totals(*attrgetter(*_Totals._fields)(times))) for key, times in self._times.items()]
 
     def merge(self, entries: list[Entry]) -> None:
         """Add the statistics of another process. Beyond `STATEMENTS_MAX` entries, evict the least executed."""
         for key, totals in entries:
-            self._times.setdefault(key, StatementTimings(totals.text)).merge(totals)
+            self._times.setdefault(key._replace(text=totals.text), StatementTimings(totals.text)).merge(totals)
         while len(self._times) > STATEMENTS_MAX:
             self._evict()
 
@@ -240,5 +251,5 @@ class StatementStatistics:
         """Discard the entries that match a role OID, database OID and query id; 0 matches any."""
         for key, times in list(self._times.items()):
             if role in (0, key.role) and database in (0, key.database) and number in (0, times.query_id):
-                self._times.pop(key).close()
-        self._known.clear()
+                self._times.pop(key).is_open = False
+        self._forget_known()

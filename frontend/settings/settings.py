@@ -542,7 +542,7 @@ EFFECTIVE: tuple[Definition, ...] = (
         "Logs temporary files of at least this size when they are closed; -1 disables this.", unit="kB",
     ),
     Definition(
-        TRACK_STATEMENTS, "none", _choice,
+        TRACK_STATEMENTS, "top", _choice,
         "With all or top, the session's statements are counted in pg_stat_statements.", values=("none", "top", "all"),
     ),
     Definition("restrict_nonsystem_relation_kind", "", _relation_kinds, (

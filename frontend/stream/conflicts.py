@@ -6,13 +6,13 @@ conflicts, but not the values of keys that it may not read.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 from typing import Any
 
 from frontend.access.privileges import readable_columns
 from frontend.evaluation.context import Context, output_context
 from frontend.stream.journal_table import jsonb_object, members
-from frontend.transaction.conflict_log import Conflict
+from frontend.transaction.conflict_log import Conflict, NodeConflicts
 from journal.event import NO_PROVENANCE, Provenance
 from journal.proposals.transaction_ids import time_of_transaction
 from storage.catalog.objects import READ_ALL_STATS_ROLE_OID, Schema, Table
@@ -28,21 +28,21 @@ the transaction is not found in that range.
 """
 
 
-def conflict_rows(conflicts: Iterable[Conflict], context: Context, find: FindAuthor) -> Iterator[list[tuple[Any, ...]]]:
+def conflict_rows(
+    nodes: Iterable[NodeConflicts], context: Context, known: Mapping[int, Provenance], find: FindAuthor
+) -> Iterator[list[tuple[Any, ...]]]:
     """Yield batches of sys.conflicts rows for the transaction conflicts that the role may see.
 
-    Empty batches are yielded while `find` searches for the origin of a winning transaction, so that the caller can let
-    other sessions run.
+    Empty batches are yielded while `find` searches for the origin of a winning transaction that is not `known`, so that
+    the caller can let other sessions run.
     """
-    principal = context.principal
-    sees_all = principal.has_privileges_of(READ_ALL_STATS_ROLE_OID)
-    for conflict in conflicts:
-        if conflict.database != principal.catalog.database_oid:
-            continue
+    sees_all = context.principal.has_privileges_of(READ_ALL_STATS_ROLE_OID)
+    for node, conflict in [(each, conflict) for each in nodes for conflict in each.conflicts]:
         key = _key(conflict, context)
         if key is None and not sees_all:
             continue
-        if conflict.winner_provenance is None and conflict.winner:
+        winner = known.get(conflict.winner)
+        if winner is None and conflict.winner:
             after = time_of_transaction(conflict.winner) - CLOCKS_APART_US_MAX
             finding = find(conflict.winner, after, conflict.seen_ts)
             try:
@@ -50,8 +50,8 @@ def conflict_rows(conflicts: Iterable[Conflict], context: Context, find: FindAut
                     next(finding)
                     yield []
             except StopIteration as end:
-                conflict.winner_provenance = end.value or NO_PROVENANCE
-        yield [_row(conflict, key or None, context)]
+                winner = end.value
+        yield [(*_row(conflict, key or None, winner, context), node.name, node.region or None)]
 
 
 def _key(conflict: Conflict, context: Context) -> str | None:
@@ -71,13 +71,13 @@ def _key(conflict: Conflict, context: Context) -> str | None:
     return jsonb_object(row, members(table, lost.columns), output_context(context, lost.catalog or context.catalog))
 
 
-def _row(conflict: Conflict, key: str | None, context: Context) -> tuple[Any, ...]:
+def _row(conflict: Conflict, key: str | None, author: Provenance | None, context: Context) -> tuple[Any, ...]:
     lost = conflict.lost
     catalog = context.authority
     relation = catalog.objects.get(conflict.relation) if lost is None else lost.table
     schema = catalog.objects.get(getattr(relation, "schema", 0))
     node, user, application = conflict.provenance
-    winner_node, winner, winner_application = conflict.winner_provenance or NO_PROVENANCE
+    winner_node, winner, winner_application = author or NO_PROVENANCE
     is_known = bool(winner_node)
     if lost is None:
         kind = "schema"

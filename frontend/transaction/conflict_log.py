@@ -8,11 +8,13 @@ from __future__ import annotations
 from collections import Counter, deque
 from dataclasses import dataclass
 from operator import itemgetter
+from typing import NamedTuple
 
 from frontend.transaction.commit_errors import ConflictKey
 from journal.event import Provenance
 
 CONFLICTS_MAX = 1000
+WINNERS_MAX = 10 * CONFLICTS_MAX
 KEY_BYTES_MAX = 1000
 """The size of the largest key whose column values are kept in the log."""
 
@@ -30,7 +32,6 @@ class Conflict:
         lost: The conflicting row, or None for a schema conflict.
         txid, provenance: The ID and provenance of the aborted transaction.
         winner: The ID of the transaction that committed first, or 0 if unknown.
-        winner_provenance: The winner's provenance, once it has been looked up.
     """
 
     occurred_at: int
@@ -42,13 +43,25 @@ class Conflict:
     txid: int
     provenance: Provenance
     winner: int
-    winner_provenance: Provenance | None = None
+
+
+class NodeConflicts(NamedTuple):
+    """Conflicts of one node, oldest first, with the node's name and region."""
+
+    name: str
+    region: str
+    conflicts: list[Conflict]
 
 
 class ConflictLog:
-    """The most recent `CONFLICTS_MAX` conflicts of one node."""
+    """The most recent `CONFLICTS_MAX` conflicts of one node.
+
+    Attributes:
+        winners: The provenance of the winners that have been looked up, also for other nodes, by transaction ID.
+    """
 
     def __init__(self) -> None:
+        self.winners: dict[int, Provenance] = {}
         self.latest: deque[Conflict] = deque(maxlen=CONFLICTS_MAX)
 
     def note(self, conflict: Conflict, key: bytes) -> None:
@@ -56,6 +69,12 @@ class ConflictLog:
         if conflict.lost is not None and len(key) > KEY_BYTES_MAX:
             conflict.lost = conflict.lost._replace(values=None)
         self.latest.append(conflict)
+
+    def note_winner(self, txid: int, provenance: Provenance) -> None:
+        """Keep the result of a search in the journal, because monitors read the same conflicts again and again."""
+        if len(self.winners) >= WINNERS_MAX:
+            del self.winners[next(iter(self.winners))]
+        self.winners[txid] = provenance
 
     def erase(self, before_us: int) -> None:
         """Forget the conflicts that were seen before a commit timestamp, because they quote keys."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from time import perf_counter
@@ -19,7 +20,7 @@ class RegionWaits:
         input_number: Returns a number that changes whenever the client sends something.
 
     Attributes:
-        unreported: The waits that the statement statistics have not taken yet.
+        unreported: The seconds that the statement statistics have not taken yet, by cause.
     """
 
     def __init__(self, of_node: list[float], input_number: Callable[[], int]) -> None:
@@ -27,7 +28,7 @@ class RegionWaits:
         self._input_number = input_number
         self._current = -1, [0.0] * len(CAUSES)
         self._ended_at = 0.0
-        self.unreported = [0.0] * len(CAUSES)
+        self.unreported: defaultdict[int, float] = defaultdict(float)
 
     @property
     def current(self) -> list[float]:

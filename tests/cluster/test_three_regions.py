@@ -153,9 +153,8 @@ def test_create_and_drop_database_apply_to_all_regions(cluster: LocalCluster) ->
         with psycopg.connect(elsewhere, autocommit=True) as other:  # login uses a strong read
             other.execute("CREATE TABLE goods (id int PRIMARY KEY)")
             with pytest.raises(psycopg.errors.ObjectInUse, match="accessed by other users") as refused:
-                time.sleep(2)  # let the other node learn of this session
                 connection.execute("DROP DATABASE shop")
-            assert refused.value.diag.message_detail == "There are sessions at 1 other node using the database."
+            assert refused.value.diag.message_detail == "There is 1 other session using the database."
             connection.execute("DROP DATABASE shop WITH (FORCE)")
             assert "57P01" in read_termination_message(other)
         with pytest.raises(psycopg.OperationalError, match='database "shop" does not exist'):

@@ -9,6 +9,7 @@ from __future__ import annotations
 import subprocess
 import sys
 from contextlib import ExitStack, chdir, suppress
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -16,6 +17,7 @@ import pytest
 from deploy.server.admin.api import ControlError, LeaderOrder, MemberOrder, send_admin_request
 from loadtest.builds import RELEASE_0_2_0, checkout
 from tests.cluster.test_moving_consumer import value_of, wait_until
+from tests.cluster.test_region_activity import rows, warnings_of
 from tests.deploy.control.fleet.fleets import EAST, Fleet, boreal, until
 from tests.deploy.kept import ASKED, MADE, SMALL
 from tests.server import NEXT_RELEASE, ScaleOut, Server, free_port
@@ -102,6 +104,19 @@ def test_removals_while_a_member_runs_release_0_2_0(tmp_path: Path) -> None:
             order_at(first, MemberOrder("add", "n4", "127.0.0.1", free_port(), is_repeatable=True))
             order_at(first, MemberOrder("remove", "n4", is_repeatable=True))
             assert [value_of(each, INSERT) for each in (first, second)] == [3, 4]
+
+
+def test_views_of_the_cluster_name_a_member_that_runs_release_0_2_0(tmp_path: Path) -> None:
+    """That release reports its sessions, but not its locks, statements or conflicts. It sees the others' sessions."""
+    cluster = ScaleOut(tmp_path, members=3, storage_nodes=0, gateways=0, member_roles="journal,storage,frontend")
+    first, _, third = cluster.members
+    with checkout(RELEASE_0_2_0) as third.checkout, cluster, first.connect() as new, third.connect() as old:
+        for here, there in ((new, old), (old, new)):
+            until(partial(rows, here, f"SELECT FROM pg_stat_activity WHERE pid = {there.info.backend_pid}"))
+        for view in ("sys.locks", "sys.statements", "sys.conflicts"):
+            warnings = warnings_of(new)
+            rows(new, f"TABLE {view}")
+            assert 'node "n3" did not answer' in warnings
 
 
 @pytest.mark.parametrize("commit", ["679c49a5", "3582c461", UNRELEASED])

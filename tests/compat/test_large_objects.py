@@ -185,7 +185,7 @@ def test_verify_skips_constraints_that_reach_large_objects() -> None:
 
 def test_function_calls_are_counted_as_statements(node: Server) -> None:
     with closing(psycopg2.connect(node.dsn)) as connection, connection.cursor() as cursor:
-        cursor.execute("CREATE EXTENSION pg_stat_statements; SET pg_stat_statements.track = top")
+        cursor.execute("CREATE EXTENSION pg_stat_statements; SELECT pg_stat_statements_reset()")
         connection.lobject(0, "wb").write(b"x")
         cursor.execute("SELECT calls FROM pg_stat_statements WHERE query LIKE 'SELECT pg_catalog.lowrite%'")
         assert cursor.fetchall() == [(1,)]

@@ -23,6 +23,7 @@ PUBLICLY_READABLE = {
     "sys.journal": "changes of tables that the role may read",
     "sys.jobs": "what others have asked for without its details",
     "sys.lock_moves": "the tables that the role may read",
+    "sys.locks": "what pg_locks and pg_blocking_pids show every role, too, and the nodes of sys.sessions",
     "sys.ranges": "has rows for members of pg_read_all_stats only",
     "sys.schema_changes": "changes of objects that the role owns",
     "sys.sessions": "process IDs, which pg_stat_activity shows every role, too, their nodes, and its own principals",

@@ -1,10 +1,10 @@
 """Benchmark of whole pgbench transactions: wire protocol, session, storage view and journal, without sockets.
 
-    python -m tests.frontend.bench_transactions [--scale 10] [--clients 8] [--seconds 3] [--timed] [--profile]
+    python -m tests.frontend.bench_transactions [--scale 10] [--clients 8] [--seconds 3] [--untracked] [--profile]
 
 Virtual clients pass their messages to real connections, whose transport invokes a callback instead of writing to a
-socket. The benchmark prints CPU time per transaction, so results are comparable even on a busy machine. With --timed,
-statement statistics and the slow query log are enabled. pytest does not collect this module.
+socket. The benchmark prints CPU time per transaction, so results are comparable even on a busy machine. --untracked
+turns the statement statistics off. pytest does not collect this module.
 """
 
 from __future__ import annotations
@@ -168,11 +168,10 @@ class Bench:
             for name, sql in STATEMENTS.items():
                 await self.call(client, message(b"P", f"{name}\0{sql}\0\0\0".encode()) + SYNC)
 
-    async def time_statements(self) -> None:
-        """Enable statement statistics and the slow query log on every connection."""
+    async def stop_tracking(self) -> None:
+        """Turn the statement statistics off on every connection."""
         for client in self.clients:
-            for sql in ("set pg_stat_statements.track = 'top'", "set log_min_duration_statement = 1000"):
-                await self.call(client, message(b"Q", sql.encode() + b"\0"))
+            await self.call(client, message(b"Q", b"set pg_stat_statements.track = 'none'\0"))
 
     def _start(self, script: str) -> None:
         self.script = SCRIPTS[script]
@@ -217,7 +216,7 @@ async def main() -> None:
     parser.add_argument("--clients", type=int, default=8)
     parser.add_argument("--seconds", type=float, default=3)
     parser.add_argument("--scripts", nargs="+", default=list(SCRIPTS))
-    parser.add_argument("--timed", action="store_true")
+    parser.add_argument("--untracked", action="store_true")
     parser.add_argument("--profile", action="store_true")
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory() as directory:
@@ -226,8 +225,8 @@ async def main() -> None:
         tune_garbage_collection()
         bench = Bench(node, arguments.scale, arguments.clients)
         await bench.prepare()
-        if arguments.timed:
-            await bench.time_statements()
+        if arguments.untracked:
+            await bench.stop_tracking()
         for script in arguments.scripts:
             profile = cProfile.Profile() if arguments.profile else None
             began = perf_counter()

@@ -59,6 +59,7 @@ from frontend.session.state.clock import postgres_now
 from frontend.session.state.open_transactions import local_status, serve_open_transactions
 from frontend.session.state.tracked_writers import poll_tracked_writers, serve_tracked_writers
 from frontend.session.system.activity import serve_activity
+from frontend.session.system.cluster_statistics import serve_cluster_statistics
 from frontend.session.system.node_statistics import serve_statistics
 from frontend.session.system.pg_locks import serve_lock_views
 from frontend.settings.profiles import PROFILES
@@ -276,6 +277,7 @@ class SqlPart(ABC):
         self.context.closing.push_async_callback(services.columns.close)
         serve_activity(services)
         serve_statistics(services)
+        serve_cluster_statistics(services)
         serve_open_transactions(services)
         serve_tracked_writers(services)
         serve_lock_views(services)
@@ -427,6 +429,7 @@ class SqlPart(ABC):
                 services.cluster_locks.maintain(has_quorum=self._journal.has_joined)
             services.index_builds.poll()
             services.usage.poll()
+            services.statement_statistics.gather()
             services.sequences.poll()
             services.presence.update({client.login.database for client in clients_of(services)})
             services.status_requests.poll(lambda txid: local_status(services, txid))

@@ -219,6 +219,8 @@ class Session:
         self.value(set_path, path)
         if result.is_cut:
             self._call.cut(f"A list was cut after entry {len(result.rows)}.")
+        if any(notice.startswith('node "') for notice in result.notices):
+            self._call.cut("A node did not answer, so its sessions, locks, statements and conflicts are left out.")
         inputs = [_JSON_INPUT.get(oid, str) for oid in result.type_oids]
         return [
             {name: read(text) for name, read, text in zip(result.columns, inputs, row, strict=True) if text is not None}

@@ -119,7 +119,7 @@ def suggest_indexes(
     with call.session("rollback") as session:
         examined: list[dict[str, Any]] = [{"query": text} for text in statements]
         if not examined:
-            recorded = workload(call, session, "read_dpu", 200)
+            recorded = workload(call, session, "read", 200)
             examined = [each for each in recorded if first_word(str(each["query"])) in _READERS][:limit]
         for each in examined:
             try:

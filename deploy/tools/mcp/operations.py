@@ -1,4 +1,4 @@
-"""The tools `top_statements`, `conflicts` and `health`, which report what the connected node has observed."""
+"""The tools `top_statements`, `conflicts` and `health`, which report what the cluster's nodes have observed."""
 
 from __future__ import annotations
 
@@ -10,11 +10,17 @@ from deploy.tools.mcp.database import APPLICATION, OWN_STATEMENT, Call, Record, 
 from deploy.tools.mcp.queries import Limit
 
 TRACKING_NOTE = (
-    "No statements are recorded. To record those of new sessions, a superuser runs ALTER ROLE ALL SET "
-    "pg_stat_statements.track = 'top'. Until then, this result uses the latest statement of each open session."
+    "No statements are recorded for this role and database, perhaps because pg_stat_statements.track is none. This "
+    "result uses the latest statement of each open session."
 )
 
-_ORDERS = {"cost": "total_dpu", "read": "read_dpu", "time": "total_exec_time", "calls": "calls"}
+_ORDERS = {
+    "cost": "sum(total_dpu)",
+    "read": "sum(read_dpu)",
+    "time": "sum(total_exec_time)",
+    "slowest": "max(max_exec_time)",
+    "calls": "sum(calls)",
+}
 
 _HEALTH_CHECKS = {
     "long_transactions": (
@@ -62,30 +68,35 @@ _HEALTH_CHECKS = {
 def top_statements(
     call: Call,
     order_by: Annotated[
-        Literal["cost", "read", "time", "calls"], Field(description="Total DPUs, read DPUs, total time, or calls.")
+        Literal["cost", "read", "time", "slowest", "calls"],
+        Field(description="Total DPUs, read DPUs, total time, longest execution, or calls."),
     ] = "cost",
     limit: Limit = 10,
 ) -> dict[str, object]:
-    """List the most expensive statements that this node has run in this database, from pg_stat_statements.
+    """List the most expensive statements that the cluster has run in this database, from pg_stat_statements.
 
     Literals are shown as $1, $2, …. The statements of other roles need the role pg_read_all_stats.
     """
     with call.session() as session:
-        return {"statements": workload(call, session, _ORDERS[order_by], limit)}
+        return {"statements": workload(call, session, order_by, limit)}
 
 
 def workload(call: Call, session: Session, order: str, limit: int) -> list[Record]:
-    """Return the recorded statements with the greatest values in the column `order`. Each has `query` and `role`.
+    """Return the recorded statements that come first in one of the `_ORDERS`. Each has `query` and `role`.
 
     If none are recorded, return the latest statements of the open sessions, and note that in `call`.
     """
     recorded = f"""
-        SELECT query, pg_get_userbyid(userid) AS role, calls, round(total_exec_time::numeric, 1)::float8 AS total_ms,
-               round(mean_exec_time::numeric, 3)::float8 AS mean_ms, round(total_dpu::numeric, 5)::float8 AS total_dpu,
-               round(read_dpu::numeric, 5)::float8 AS read_dpu, round(write_dpu::numeric, 5)::float8 AS write_dpu
-        FROM sys.statements s
-        WHERE dbid = (SELECT oid FROM pg_database WHERE datname = current_database())
-          AND query !~ $1 ORDER BY s.{order} DESC LIMIT $2"""
+        SELECT max(query) AS query, pg_get_userbyid(userid) AS role, sum(calls)::int8 AS calls,
+               round(sum(total_exec_time)::numeric, 1)::float8 AS total_ms,
+               round(sum(total_exec_time)::numeric / sum(calls), 3)::float8 AS mean_ms,
+               round(max(max_exec_time)::numeric, 3)::float8 AS max_ms,
+               round(sum(total_dpu)::numeric, 5)::float8 AS total_dpu,
+               round(sum(read_dpu)::numeric, 5)::float8 AS read_dpu,
+               round(sum(write_dpu)::numeric, 5)::float8 AS write_dpu, string_agg(DISTINCT region, ', ') AS regions
+        FROM sys.statements
+        WHERE dbid = (SELECT oid FROM pg_database WHERE datname = current_database()) AND query !~ $1
+        GROUP BY userid, queryid ORDER BY {_ORDERS[order]} DESC LIMIT $2"""
     if found := session.records(recorded, OWN_STATEMENT, limit):
         return found
     call.notes.append(TRACKING_NOTE)
@@ -99,7 +110,7 @@ def workload(call: Call, session: Session, order: str, limit: int) -> list[Recor
 def conflicts(call: Call, limit: Limit = 20) -> dict[str, object]:
     """Show where transactions failed with 40001, grouped by table and key, with the applications on both sides.
 
-    The node remembers the last 1,000 conflicts of its own clients. Look up `last_winner_txid` with `history`.
+    Each node remembers the last 1,000 conflicts of its clients. Look up `last_winner_txid` with `history`.
     """
     sql = """
         SELECT kind, schema, "table", key, count(*)::int AS conflicts, max(occurred_at) AS latest,
@@ -112,7 +123,7 @@ def conflicts(call: Call, limit: Limit = 20) -> dict[str, object]:
 
 
 def health(call: Call) -> dict[str, object]:
-    """Check the connected node for long transactions, lock waits, conflicts, failed jobs and other problems.
+    """Check the cluster for long transactions, lock waits, conflicts, failed jobs and other problems.
 
     The state of members, disks and backups is not visible in SQL. An operator sees it with `boreal status`.
     """

@@ -180,13 +180,18 @@ export class Connection {
     return this.#ask(messages, rowsMax, true);
   }
 
-  /** Run one of the console's own statements, marked as such, and return its rows as objects. Throw its error. */
+  /**
+   * Run one of the console's own statements, marked as such, and return its rows as objects. Throw its error.
+   *
+   * The array's property `warnings` has the server's warnings, such as those about nodes that did not answer.
+   */
   async rows(sql, values = []) {
-    const { error, results } = await this.statement(OWN_MARK + sql, values);
+    const { error, results, notices } = await this.statement(OWN_MARK + sql, values);
     if (error) throw error;
     const [{ columns, rows, isCut }] = results;
     if (isCut) throw failure({ code: "54000", message: "the result is too large for the console" });
-    return rows.map((row) => Object.fromEntries(columns.map(({ name }, place) => [name, row[place]])));
+    const records = rows.map((row) => Object.fromEntries(columns.map(({ name }, place) => [name, row[place]])));
+    return Object.assign(records, { warnings: notices.filter(({ severity }) => severity === "WARNING") });
   }
 
   /** Ask the server to cancel the running statement. */

@@ -68,26 +68,42 @@ export const READABLE_AGE = `
 export const PRIVILEGES = `
   SELECT pg_has_role('pg_read_all_stats', 'USAGE') AS sees_all`;
 
-// pg_blocking_pids asks all regions, so it is called only for the sessions that wait.
+// The sessions that block others come first, so that the limit does not cut them off.
 export const SESSIONS = `
+  WITH waits AS (
+    SELECT DISTINCT ON (pid) pid, locktype, database, relation, blocked_by, waitstart FROM sys.locks WHERE NOT granted
+  ), blocking AS (
+    SELECT DISTINCT unnest(blocked_by) AS pid FROM waits
+  )
   SELECT pid, usename AS role, datname AS database, application_name AS application, state, left(query, 2000) AS query,
-    wait_event, CASE WHEN pid IN (SELECT pid FROM pg_locks WHERE NOT granted)
-      THEN array_to_string(pg_blocking_pids(pid), ', ') END AS blockers,
-    extract(epoch FROM clock_timestamp() - state_change) * 1000 AS state_ms,
+    node_name AS node, region, wait_event, locktype, array_to_string(blocked_by, ' ') AS blockers,
+    CASE WHEN datname = current_database() THEN relation::regclass::text END AS relation,
+    extract(epoch FROM clock_timestamp() - coalesce(waitstart, state_change)) * 1000 AS state_ms,
     extract(epoch FROM clock_timestamp() - xact_start) * 1000 AS transaction_ms
-  FROM pg_stat_activity WHERE pid <> pg_backend_pid()
-  ORDER BY state = 'idle', state_change LIMIT 500`;
+  FROM pg_stat_activity JOIN sys.sessions USING (pid) LEFT JOIN waits USING (pid) WHERE pid <> pg_backend_pid()
+  ORDER BY pid NOT IN (SELECT pid FROM blocking) OR locktype IS NOT NULL, state = 'idle', state_change LIMIT 500`;
 
 export const CANCEL = `SELECT pg_cancel_backend($1::int)`;
 
 export const TERMINATE = `SELECT pg_terminate_backend($1::int)`;
 
+// The 50 costliest statements and the 10 slowest, each with the totals of all nodes.
 export const STATEMENTS = `
-  SELECT left(query, 2000) AS query, pg_get_userbyid(userid) AS role, calls, total_exec_time AS total_ms,
-    mean_exec_time AS mean_ms, bytes_read, bytes_written, total_dpu, read_barrier_ms, commit_in_flight_ms,
-    cross_region_lock_ms AS lock_ms, sequence_ms, transaction_id_ms, commit_ms, request_ms
-  FROM sys.statements WHERE query NOT LIKE '/* boreal console */%' AND query NOT LIKE '/* boreal mcp */%'
-  ORDER BY total_dpu DESC LIMIT 50`;
+  SELECT * FROM (
+    SELECT left(max(query), 2000) AS query, pg_get_userbyid(userid) AS role, sum(calls) AS calls,
+      sum(total_exec_time) AS total_ms, sum(total_exec_time) / sum(calls) AS mean_ms, max(max_exec_time) AS max_ms,
+      sum(bytes_read) AS bytes_read, sum(bytes_written) AS bytes_written, sum(total_dpu) AS total_dpu,
+      sum(read_barrier_ms) AS read_barrier_ms, sum(commit_in_flight_ms) AS commit_in_flight_ms,
+      sum(cross_region_lock_ms) AS lock_ms, sum(sequence_ms) AS sequence_ms, sum(commit_ms) AS commit_ms,
+      sum(transaction_id_ms) AS transaction_id_ms, sum(request_ms) AS request_ms,
+      string_agg(DISTINCT region, ' ') AS regions,
+      (array_agg(region ORDER BY max_exec_time DESC))[1] AS region,
+      (array_agg(node_name ORDER BY max_exec_time DESC))[1] AS node,
+      row_number() OVER (ORDER BY sum(total_dpu) DESC) AS by_cost,
+      row_number() OVER (ORDER BY max(max_exec_time) DESC) AS by_time
+    FROM sys.statements WHERE query NOT LIKE '/* boreal console */%' AND query NOT LIKE '/* boreal mcp */%'
+    GROUP BY userid, dbid, queryid
+  ) AS totals WHERE by_cost <= 50 OR by_time <= 10 ORDER BY by_cost`;
 
 export const LOCK_MOVES = `
   SELECT schema_name || '.' || table_name AS relation, moves FROM sys.lock_moves ORDER BY moves DESC LIMIT 50`;
@@ -96,7 +112,7 @@ export const CONFLICTS = `
   SELECT "schema" || '.' || "table" AS relation, key, kind, count(*) AS count,
     string_agg(DISTINCT coalesce(nullif(application, ''), username), ', ') AS failed,
     string_agg(DISTINCT coalesce(nullif(winner_application, ''), winner_username), ', ') AS committed,
-    extract(epoch FROM max(occurred_at)) * 1000 AS at_ms
+    string_agg(DISTINCT region, ' ') AS regions, extract(epoch FROM max(occurred_at)) * 1000 AS at_ms
   FROM sys.conflicts GROUP BY 1, 2, 3 ORDER BY count DESC, at_ms DESC LIMIT 50`;
 
 export const JOBS = `

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any
 
 from frontend.errors import SqlError
 from frontend.services.plans.plan_cache import PlannedStatement
+from frontend.services.statement_statistics import NO_TIMINGS
 from frontend.session.state.prepared import LONG, PreparedStatement, expand_formats
 from frontend.session.state.replies import CommandTags, command_tags
 from frontend.sql.parser import ast
@@ -30,7 +31,6 @@ from storage.optimizations import ENABLED
 
 if TYPE_CHECKING:
     from frontend.services.plans.plan_cache import BoundedCache
-    from frontend.services.statement_statistics import StatementTimings
     from frontend.session.state.client import Client
     from frontend.sql.parser.parameter_lists import ParameterLists
     from frontend.wire.codec.row_encoder import RowEncoder
@@ -96,7 +96,7 @@ class PreparedBatch:
         self.encode: RowEncoder | None = None
         self.has_side_effects = self.is_short = self.was_long = False
         self.counts_rows = False
-        self.timings: StatementTimings | None = None
+        self.timings = NO_TIMINGS
 
     def take_plan(self, client: Client, planned: PlannedStatement, read: BindReader, formats: tuple[int, ...]) -> None:
         """Store a plan and precompute the replies needed to run it."""

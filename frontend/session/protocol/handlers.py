@@ -35,6 +35,7 @@ from frontend.offload.interruptible import offloaded_to
 from frontend.offload.offloadable import TEXT_HERE_MAX
 from frontend.offload.tasks import Signal
 from frontend.services.plans.plan_cache import PLANNABLE, BoundedCache, LiftedPlan, PlannedStatement, describe
+from frontend.services.statement_statistics import TOOL_MARKS
 from frontend.services.usage import Account
 from frontend.session.commands import dispatch, large_statements, transactions
 from frontend.session.commands.audit import note_error
@@ -101,7 +102,9 @@ class Session(Client):
     the place of its initial settings.
     """
 
-    __slots__ = ("_batches", "_prepared", "_reported", "_reported_version", "read_barrier", "reads")
+    __slots__ = (
+        "_batches", "_plain_seconds_max", "_prepared", "_reported", "_reported_version", "read_barrier", "reads",
+    )  # fmt: skip
 
     timer: StatementTimer | None
 
@@ -198,12 +201,14 @@ class Session(Client):
 
     def _set_timer(self) -> None:
         self.timer = self.replies.timer = timer_for(self)
+        self._plain_seconds_max = 0.0 if self.timer is None else self.timer.plain_seconds_max
         self._batches.entries.clear()  # cached batches refer to the old timer's statistics
 
     def report(self) -> None:
         """Send ParameterStatus for each changed setting, then any pending notifications."""
         if self.timer is not None:
             self.timer.end()
+            self._plain_seconds_max = self.timer.plain_seconds_max
         known, version = self._reported, self.settings.version
         for name, value in self.settings.reported() if version != self._reported_version else ():
             if known[name] != value:
@@ -476,9 +481,6 @@ class Session(Client):
 
     def query(self, sql: str) -> None:
         """Handle a Query message (simple query protocol)."""
-        if self.timer is not None:
-            self.timer.begin()
-
         # As in PostgreSQL, a simple query destroys the unnamed statement and the unnamed portal.
         self._prepared.pop("", None)
         if self.portals.by_name:
@@ -487,8 +489,7 @@ class Session(Client):
 
         # Even scanning a very long text would delay other sessions, so it is left to a task that can be offloaded.
         if len(sql) > TEXT_HERE_MAX and self.workers.enabled:
-            self.state_changed_us = postgres_now()
-            self.tasks.start(simple_query.run_large(self, sql))
+            self._start_statement(simple_query.run_large(self, sql), sql)
             return
 
         # A query that differs from an earlier one only in its literals has a cached plan. If that is inline, it runs
@@ -497,23 +498,26 @@ class Session(Client):
         key, literals = fingerprint(sql) if len(sql) > _CONTROL_CHARACTERS_MAX else ("", None)
         if literals is not None and (lifted := planner.cached_lifted(self.context, key, literals)) is not None:
             planned = lifted.planned
+            alias = sql if sql[0] == "/" and sql.startswith(TOOL_MARKS) else key  # The key has no comments.
             if (
                 planned.compiled.inline
                 and self.block.state is not FAILED
                 and (self.block.transaction is None or not self.block.must_plan_again)
                 and not (meter.has_budget and self.throttle.is_due())
             ):
+                reading = meter.seconds, meter.read, meter.written
                 try:
-                    if self._query_inline(lifted, literals, sql, began):
+                    if self._query_inline(lifted, literals, alias, began, reading):
                         return
                 except BaseException as end:
                     # A statement that must wait, or has been offloaded, goes on as a task. Errors are re-raised.
                     meter.seconds += perf_counter() - began
                     self._continue_as_task((planned, planned.text_formats, True, b"", None), end, commits=True)
+                    if self.timer is not None:
+                        self.timer.resume(sql, alias, began, reading)
                     return
             meter.seconds += perf_counter() - began
-            self.state_changed_us = postgres_now()
-            self.tasks.start(simple_query.run_planned(self, sql))
+            self._start_statement(simple_query.run_planned(self, sql), sql, alias)
             return
         meter.seconds += perf_counter() - began
 
@@ -524,13 +528,27 @@ class Session(Client):
             if reply is not None:
                 if reply:
                     self.connection.send(reply)
+                if self.timer is not None:
+                    self.timer.count_control(sql, began, is_answered=reply != b"")
                 return
-        self.state_changed_us = postgres_now()
-        self.tasks.start(simple_query.run(self, sql))
+        self._start_statement(simple_query.run(self, sql), sql)
 
-    def _query_inline(self, lifted: LiftedPlan, literals: Sequence[Any], sql: str, began: float) -> bool:
-        """Run a cached inline plan. Return False, before it has begun, if checking a literal needs a task."""
-        planned = lifted.planned
+    def _start_statement(self, task: Generator[Signal], sql: str, alias: str = "") -> None:
+        """Run a statement as a task. `alias` is its plan cache key, if that is known."""
+        if self.timer is not None:
+            self.timer.begin(sql, alias)
+        self.state_changed_us = postgres_now()
+        self.tasks.start(task)
+
+    def _query_inline(
+        self, lifted: LiftedPlan, literals: Sequence[Any], alias: str, began: float, reading: tuple[float, int, int]
+    ) -> bool:
+        """Run a cached inline plan. Return False, before it has begun, if checking a literal needs a task.
+
+        Args:
+            alias, began, reading: See `StatementTimer.resume`.
+        """
+        planned, sql = lifted.planned, self.current_sql
         in_block = self.block.state.in_block
         self.context.begin_statement(in_block)
         if lifted.converters is not None:
@@ -541,24 +559,25 @@ class Session(Client):
         formats = planned.text_formats
         rows = self.runner.run_inline(planned, literals)
         reply = self._answer(planned, rows, formats, described=True)
-        self.meter.seconds += perf_counter() - began
-        if in_block:
-            self.connection.send(reply)
-            if self.limits.idle_in_block_ms:
-                self.limits.watch()
-            return True
-        reply = self._end_statement(reply, (planned, formats, True, b"", None))
+        seconds = perf_counter() - began
+        self.meter.seconds += seconds
+        if not in_block:
+            reply = self._end_statement(reply, (planned, formats, True, b"", None))
+        elif self.limits.idle_in_block_ms:
+            self.limits.watch()
+
         if reply:
             self.connection.send(reply)
+            if self.timer is not None:
+                self.timer.count_inline(sql, alias, seconds, reading[1], reading[2])
+        elif self.timer is not None:
+            self.timer.resume(sql, alias, began, reading)
         return True
 
     def function_call(self, call: messages.FunctionCall) -> None:
         """Handle a FunctionCall message."""
-        if self.timer is not None:
-            self.timer.begin()
         self.replies.release()
-        self.state_changed_us = postgres_now()
-        self.tasks.start(function_call.run(self, call))
+        self._start_statement(function_call.run(self, call), "")  # The task sets `current_sql`.
 
     # ── prepared statements ────────────────────────────────────────────────────────────────────────────────────────
 
@@ -594,10 +613,13 @@ class Session(Client):
         self.connection.send(messages.PARSE_COMPLETE)
 
     def _parse_in_slices(self, name: str, sql: str, parameter_types: Sequence[int]) -> Generator[Signal]:
+        reading = self.meter.reading()
         try:
             yield from self._in_slices(partial(self._parse_short, name, sql, parameter_types))
         except ValueTooLarge:
             yield from self._parse_long(name, sql, parameter_types)
+        if self.timer is not None:
+            self.timer.count_planning(sql, self.meter.since(reading)[0])
 
     def _parse_short(self, name: str, sql: str, parameter_types: Sequence[int]) -> None:
         self._parse(name, sql, parameter_types)  # Under this frame, a large value raises `ValueTooLarge`.
@@ -764,12 +786,12 @@ class Session(Client):
 
     def execute(self, portal: str, row_count_max: int, sync_follows: bool = False) -> None:
         """Handle an Execute message. A `row_count_max` of 0 means all rows."""
-        if self.timer is not None:
-            self.timer.begin()
+        timer, began = self.timer, perf_counter()
         self.replies.release()
         found = self.portals.find(portal)
         planned = found.planned
         prepared = found.prepared
+        alias = prepared.alias if prepared is not None else ""
 
         # An inline plan runs here without a task, if this is the portal's first Execute and it asks for all rows. The
         # plan from Bind must still be valid, and the role must not be due for throttling.
@@ -784,29 +806,40 @@ class Session(Client):
         ):
             if self.block.state is FAILED:
                 raise in_failed_transaction()
-            self.current_sql = prepared.sql if prepared is not None else ""
+            sql = self.current_sql = prepared.sql if prepared is not None else ""
             statement = (planned, found.formats, False, b"", prepared)
             # A write that begins an implicit transaction can be repeated if its commit conflicts.
             self.replies.repeat = statement if self.block.transaction is None and planned.writes else None
+            meter = self.meter
+            reading = meter.seconds, meter.read, meter.written
             try:
                 self._execute_inline(found, planned)
             except BaseException as end:
                 # A statement that must wait, or has been offloaded, goes on as a task. Errors are re-raised.
                 self._continue_as_task(statement, end, commits=False)
+            else:
+                if timer is not None and not self.replies.held_reply:
+                    timer.count_inline(sql, alias, meter.seconds - reading[0], reading[1], reading[2])
+                    return
+            if timer is not None:
+                self._plain_seconds_max = 0.0  # A batch that follows before the Sync must end this timing.
+                timer.resume(sql, alias, began, reading)
             return
 
         # The common forms of BEGIN, COMMIT and ROLLBACK need no task either. An empty reply means that the commit will
         # send it.
         node = prepared.node if prepared is not None else None
-        self.current_sql = prepared.sql if prepared is not None else found.sql
+        sql = self.current_sql = prepared.sql if prepared is not None else found.sql
         if isinstance(node, ast.Transaction):
             reply = transactions.run_fast_path(self, node)
             if reply is not None:
                 if reply:
                     self.connection.send(reply)
+                if timer is not None:
+                    timer.count_control(sql, began, is_answered=reply != b"")
                 return
-        self.state_changed_us = postgres_now()
-        self.tasks.start(extended_query.run(self, found, row_count_max, sync_follows))
+        self._plain_seconds_max = 0.0  # as above
+        self._start_statement(extended_query.run(self, found, row_count_max, sync_follows), sql, alias)
 
     def _execute_inline(self, portal: Portal, planned: PlannedStatement) -> None:
         self.meter.start()
@@ -863,7 +896,6 @@ class Session(Client):
             The reply; b"" if it has been or will be sent separately; or None if the messages must be handled one by
                 one.
         """
-        timer = self.timer
         began = perf_counter()
         if len(body) > TEXT_HERE_MAX:
             return None  # decoding the parameters may be slow
@@ -921,6 +953,7 @@ class Session(Client):
             self.portals.close("")
         # The reply is sent in one write. If an error replaces it, the prefix is sent first (`take_prefix`).
         prefix = batch.described if described else messages.BIND_COMPLETE
+        read, written = meter.read, meter.written
         try:
             runner = self.runner
             state = runner.state
@@ -956,13 +989,15 @@ class Session(Client):
                 block.forget_unused_transaction()
             return None
         except BaseException as end:
+            reading = meter.seconds, read, written
             meter.seconds += perf_counter() - began
             replies.prefix = prefix
             self._continue_as_task((batch.planned, batch.formats, False, prefix, batch.prepared), end, commits=True)
-            if timer is not None:
-                timer.continue_batch(began)
+            if self.timer is not None:
+                self.timer.resume(batch.prepared.sql, batch.prepared.alias, began, reading)
             return b""
-        meter.seconds += perf_counter() - began  # Hot path: `Meter.start` and `Meter.stop`, inlined
+        meter.seconds += (seconds := perf_counter() - began)  # Hot path: `Meter.start` and `Meter.stop`, inlined
+        timings = batch.timings
         if in_block:
             if self.limits.idle_in_block_ms:
                 self.limits.watch()
@@ -974,8 +1009,19 @@ class Session(Client):
         else:
             replies.prefix = prefix
             reply = self._end_statement(reply, (batch.planned, batch.formats, False, prefix, batch.prepared))
-        if timer is not None:
-            timer.record_batch(batch, reply, began)
+            if not reply:
+                if self.timer is not None:
+                    reading = meter.seconds - seconds, read, written
+                    self.timer.resume(batch.prepared.sql, batch.prepared.alias, began, reading)
+                return reply
+
+        if seconds < self._plain_seconds_max and timings.is_open:
+            timings.latest_inline.append(seconds)  # Hot path: `StatementTimer.count_inline`, inlined
+            timings.bytes_read += meter.read - read
+            if batch.has_side_effects:
+                timings.bytes_written += meter.written - written
+        elif self.timer is not None:
+            batch.timings = self.timer.count_inline(batch.prepared.sql, batch.prepared.alias, seconds, read, written)
         return reply
 
     def _run_control(self, batch: PreparedBatch, node: ast.Transaction, described: bool, began: float) -> bytes | None:
@@ -987,7 +1033,7 @@ class Session(Client):
         if reply is not None:
             self.current_sql = batch.prepared.sql
             if self.timer is not None:
-                self.timer.record_batch(batch, reply, began)
+                self.timer.count_control(batch.prepared.sql, began, is_answered=reply != b"")
         return reply
 
     # ── COPY, errors, the connection ───────────────────────────────────────────────────────────────────────────────

@@ -84,7 +84,7 @@ class ReplicationSession(Session):
             super().query(sql)
             return
         if self.timer is not None:
-            self.timer.begin()
+            self.timer.begin(sql)
         self.current_sql = sql
         self.state_changed_us = postgres_now()
         self.tasks.deadline = 0.0  # statement_timeout applies only to SQL

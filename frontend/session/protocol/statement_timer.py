@@ -1,29 +1,27 @@
 """Statement timing for the slow query log (`log_min_duration_statement`) and `pg_stat_statements.track`.
 
-A session has a timer only if one of these settings requires it. A statement is timed from its message to its reply,
-including the commit of an autocommit statement. As in PostgreSQL, failed statements are neither logged nor counted.
+A session has a timer unless both are off. A statement is timed from its message to its reply, including the commit of
+an autocommit statement. As in PostgreSQL, failed statements are neither logged nor counted. A statement's CPU time and
+bytes are what the session's meter has counted meanwhile. The planning in its Parse message adds CPU time only.
 
-A statement's CPU time and bytes are what the session's meter has counted since the previous statement ended, so they
-include its Parse and Bind messages.
-
-Hot path: `record_batch` adds to an entry that is cached in the `PreparedBatch`. A session without a timer pays one
-comparison. Guarded by tests/frontend/bench_transactions.py --timed.
+Hot path: statistics are on by default, and must cost less than 3% of any statement. An inline statement is timed with
+the clock readings that the meter takes anyway, and its entry is cached: in the `PreparedBatch`, or by its plan cache
+key. `Session.run_extended_batch` inlines `count_inline`. Guarded by tests/budget; tests/frontend/bench_transactions.py
+--untracked gives the comparison.
 """
 
 from __future__ import annotations
 
 import logging
 import math
-from operator import add
 from time import perf_counter
 from typing import TYPE_CHECKING
 
-from frontend.services.statement_statistics import LATEST_MAX, StatementTimings
+from frontend.services.statement_statistics import StatementTimings
 from frontend.settings.settings import TRACK_STATEMENTS
 from frontend.sql.parser.redaction import format_for_log
 
 if TYPE_CHECKING:
-    from frontend.session.protocol.fast_path import PreparedBatch
     from frontend.session.state.client import Client
 
 logger = logging.getLogger(__name__)
@@ -35,122 +33,152 @@ class StatementTimer:
     """The statement timer of one session.
 
     Attributes:
-        seconds_min: Statements that take at least this long are logged.
+        plain_seconds_max: An execution that is shorter than this needs nothing but the additions to its entry.
     """
 
-    __slots__ = ("_began", "_client", "_login", "_meter", "_reading", "_statistics", "seconds_min")
+    __slots__ = (
+        "_alias", "_began", "_client", "_known", "_login", "_meter", "_reading", "_seconds_min", "_sql", "_statistics",
+        "plain_seconds_max",
+    )  # fmt: skip
 
     def __init__(self, client: Client, milliseconds_min: int, *, is_counted: bool) -> None:
         self._client = client
-        self.seconds_min = milliseconds_min / 1000 if milliseconds_min >= 0 else math.inf
-        self._statistics = client.services.statement_statistics if is_counted else None
         self._meter = client.meter
-        self._reading = (
-            client.meter.seconds,
-            client.meter.read,
-            client.meter.written,
-        )  # when the previous statement ended
         self._login = client.login
-        self._began = 0.0  # start of the current statement; 0 if there is none
+        self._statistics = client.services.statement_statistics if is_counted else None
+        self._known = {} if self._statistics is None else self._statistics.known(*self._login)
+        self._seconds_min = milliseconds_min / 1000 if milliseconds_min >= 0 else math.inf  # for the log
+        self.plain_seconds_max = self._seconds_min if client.meter.region_waits is None else 0.0
 
-    # ── individual messages ───────────────────────────────────────────────────────────────────────────────────────────
+        # The statement that is being timed. `_began` is 0 if there is none.
+        self._began = 0.0
+        self._sql = self._alias = ""
+        self._reading = 0.0, 0, 0
 
-    def begin(self) -> None:
-        """Start timing a statement. `end` is called once it is answered, even if several precede one Sync."""
-        self.end()
-        self._began = perf_counter()
+    # ── statements that may wait ──────────────────────────────────────────────────────────────────────────────────────
+
+    def begin(self, sql: str, alias: str = "") -> None:
+        """Start timing a statement. `end` is called once it is answered, even if several precede one Sync.
+
+        Args:
+            sql: Its text, or "" to take the session's `current_sql` at the end.
+            alias: The statement's plan cache key, if the caller has it.
+        """
+        if self._began:
+            self.end()
+        meter = self._meter
+        self._sql, self._alias, self._began = sql, alias or sql, perf_counter()
+        self._reading = meter.seconds, meter.read, meter.written
         self._client.connection.report()
+
+    def resume(self, sql: str, alias: str, began: float, reading: tuple[float, int, int]) -> None:
+        """Keep timing an inline statement whose reply is sent later. `reading` is the meter's from before it.
+
+        The timing ends in `Replies.decided` if only the COMMIT is pending, and otherwise after the task that sends the
+        reply.
+        """
+        if self._began:
+            self._end_earlier(perf_counter() - began, reading[1], reading[2])
+        self._sql, self._alias, self._began, self._reading = sql, alias or sql, began, reading
+        transaction = self._client.block.transaction
+        if transaction is None or not transaction.proposed or self._client.tasks.running:
+            self._client.connection.report()
 
     def end(self) -> None:
         """Record the duration of the current statement, if there is one."""
         if self._began:
             seconds, self._began = perf_counter() - self._began, 0.0
-            self._note(seconds)
+            timings = self._known.get(self._alias) or self._look_up(self._sql, self._alias)
+            meter, (cpu_seconds, read, written) = self._meter, self._reading
+            timings.latest.append(seconds)
+            timings.cpu_seconds += meter.seconds - cpu_seconds
+            timings.bytes_read += meter.read - read
+            timings.bytes_written += meter.written - written
+            if seconds >= self.plain_seconds_max:
+                self._add_details(timings, self._sql, seconds)
+
+    def _end_earlier(self, seconds: float, read: int, written: int) -> None:
+        """End the timing of a pipeline's previous statement, without the inline one that has run since."""
+        meter, earlier = self._meter, self._reading
+        self._began += seconds
+        cpu_seconds = min(earlier[0] + seconds, meter.seconds)
+        self._reading = cpu_seconds, earlier[1] + meter.read - read, earlier[2] + meter.written - written
+        self.end()
 
     def forget(self) -> None:
-        """Discard the timing of a statement that has failed."""
+        """Discard the timing and the waits of a statement that has failed."""
         self._began = 0.0
-        self._reading = self._meter.seconds, self._meter.read, self._meter.written
+        if self._meter.region_waits is not None:
+            self._meter.region_waits.unreported.clear()
 
-    # ── extended-query fast path ──────────────────────────────────────────────────────────────────────────────────────
+    # ── statements that have not waited ───────────────────────────────────────────────────────────────────────────────
 
-    def record_batch(self, batch: PreparedBatch, reply: bytes, began: float) -> None:
-        """Record the duration of a fast path execution. An empty `reply` means that it is still running."""
-        if not reply:
-            self.continue_batch(began)
-            return
-        seconds = perf_counter() - began
-        if self._statistics is not None:
-            timings = batch.timings
-            if timings is None or len(timings.latest) >= LATEST_MAX:
-                timings = batch.timings = self._statistics.add(*self._login, batch.prepared.sql, seconds)
-            else:
-                timings.latest.append(seconds)
-            self._count(timings)
-        if seconds >= self.seconds_min:
-            self._log(seconds)
+    def count_inline(self, sql: str, alias: str, seconds: float, read: int, written: int) -> StatementTimings:
+        """Record an execution whose duration is also its CPU time, and return its entry.
 
-    def continue_batch(self, began: float) -> None:
-        """Keep timing a fast path execution whose reply is sent later.
-
-        The timing ends in `Replies.decided` if only the COMMIT is pending, and otherwise after the task that sends the
-        reply.
+        Args:
+            alias: The statement's plan cache key, or "".
+            read, written: The meter's bytes before the execution.
         """
-        self._began = began
-        transaction = self._client.block.transaction
-        if transaction is None or not transaction.proposed or self._client.tasks.running:
-            self._client.connection.report()
+        if self._began:
+            self._end_earlier(seconds, read, written)
+        timings = self._known.get(alias or sql) or self._look_up(sql, alias)
+        timings.latest_inline.append(seconds)
+        timings.bytes_read += self._meter.read - read
+        timings.bytes_written += self._meter.written - written
+        if seconds >= self.plain_seconds_max:
+            self._add_details(timings, sql, seconds)
+        return timings
+
+    def count_control(self, sql: str, began: float, *, is_answered: bool) -> None:
+        """Record a BEGIN, COMMIT or ROLLBACK of the fast path, or keep timing it until its commit is decided."""
+        if is_answered:
+            seconds, timings = perf_counter() - began, self._known.get(sql) or self._look_up(sql, sql)
+            timings.latest.append(seconds)
+            if seconds >= self.plain_seconds_max:
+                self._add_details(timings, sql, seconds)
+        else:
+            meter = self._meter
+            self.resume(sql, sql, began, (meter.seconds, meter.read, meter.written))
+
+    def count_planning(self, sql: str, cpu_seconds: float) -> None:
+        """Add the CPU time of a Parse message to its statement's entry."""
+        self._look_up(sql, sql).cpu_seconds += cpu_seconds
 
     # ── recording ─────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def _note(self, seconds: float) -> None:
-        if self._statistics is not None:
-            self._count(self._statistics.add(*self._login, self._client.current_sql, seconds))
-        if seconds >= self.seconds_min:
-            self._log(seconds)
+    def _look_up(self, sql: str, alias: str) -> StatementTimings:
+        """Return a statement's entry. A session that only logs gets one that is discarded."""
+        if self._statistics is None:
+            return StatementTimings("", is_open=False)
+        return self._statistics.times(*self._login, sql or self._client.current_sql, alias)
 
-    def _count(self, timings: StatementTimings) -> None:
-        meter, (cpu_seconds, read, written) = self._meter, self._reading
-        self._reading = meter.seconds, meter.read, meter.written
-        timings.cpu_seconds += meter.seconds - cpu_seconds
-        timings.bytes_read += meter.read - read
-        timings.bytes_written += meter.written - written
+    def _add_details(self, timings: StatementTimings, sql: str, seconds: float) -> None:
+        """Add the waits for other regions to an entry, and log the statement if it is slow."""
+        waits = self._meter.region_waits
+        if waits is not None and waits.unreported:
+            totals = [*timings.region_seconds]
+            for cause, waited_seconds in waits.unreported.items():
+                totals[cause] += waited_seconds
+            timings.region_seconds = tuple(totals)
+            waits.unreported.clear()
+        if seconds >= self._seconds_min:
+            self._log(sql or self._client.current_sql, seconds)
 
-    def _log(self, seconds: float) -> None:
+    def _log(self, sql: str, seconds: float) -> None:
         context = self._client.context
         facts = {
             "process": context.backend_pid,
             "role": context.role_name(context.session_role_oid),
             "database": context.database_name,
             "duration_ms": round(seconds * 1000, 3),
-            "statement": format_for_log(self._client.current_sql),
+            "statement": format_for_log(sql),
         }
         form = (
             "process %(process)d, role %(role)s, database %(database)s: duration: %(duration_ms).3f ms  statement: "
             "%(statement)s"
         )
         logger.info(form, facts, extra={"facts": facts})
-
-
-class RegionTimer(StatementTimer):
-    """The timer of a session that also waits for other regions."""
-
-    __slots__ = ()
-
-    def forget(self) -> None:
-        """Discard the timing and the waits of a statement that has failed."""
-        super().forget()
-        self._take_waits()
-
-    def _count(self, timings: StatementTimings) -> None:
-        super()._count(timings)
-        timings.region_seconds = tuple(map(add, timings.region_seconds, self._take_waits(), strict=False))
-
-    def _take_waits(self) -> list[float]:
-        waits = self._meter.region_waits
-        assert waits is not None
-        taken, waits.unreported = waits.unreported, [0.0] * len(waits.unreported)
-        return taken
 
 
 def timer_for(client: Client) -> StatementTimer | None:
@@ -160,8 +188,6 @@ def timer_for(client: Client) -> StatementTimer | None:
     is_counted = client.settings.get(TRACK_STATEMENTS) != "none" and not client.block.modes.is_rollback_only
     if not is_counted and milliseconds_min < 0:
         return None
-    timer = (RegionTimer if client.meter.region_waits else StatementTimer)(
-        client, milliseconds_min, is_counted=is_counted
-    )
+    timer = StatementTimer(client, milliseconds_min, is_counted=is_counted)
     timer.forget()
     return timer

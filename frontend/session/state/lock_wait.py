@@ -93,16 +93,12 @@ class LockWait:
         return (time.monotonic() - self._began) * 1000
 
     def _log_waiting(self) -> None:
-        system, process_id = self._context.system, self._process_id
-        self._lock = next(
-            (_name(row) for row in system.locks() if row.process_id == process_id and not row.granted), ""
-        )
-        if not self._lock:
+        if (wait := self._context.system.own_wait()) is None:
             return  # the lock has just been granted
-        blocking = ", ".join(map(str, system.blocking(process_id)))
+        self._lock, blocking = _name(wait[0]), ", ".join(map(str, wait[1]))
         logger.info(
             "process %d still waiting for %s after %.3f ms, behind: %s",
-            process_id,
+            self._process_id,
             self._lock,
             self._waited_ms,
             blocking,

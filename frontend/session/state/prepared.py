@@ -24,6 +24,7 @@ from frontend.services.plans.plan_cache import (
     text_bytes,
 )
 from frontend.services.plans.plan_service import PARSED_TEXT_MAX
+from frontend.services.statement_statistics import TOOL_MARKS
 from frontend.session.state import as_of
 from frontend.session.state.block_state import FAILED
 from frontend.session.state.clock import postgres_now
@@ -79,6 +80,7 @@ class PreparedStatement(msgspec.Struct, eq=False):
         lists: The statement's long IN lists of parameters, which its plan takes as arrays; otherwise None.
         described_columns: For an AS OF query, (type, name) of each column reported by Describe; None before Describe.
             For a statement that has come from another node, the columns of its plan there.
+        alias: The text without its comments, under which the statement statistics cache its entry, or "" for `sql`.
     """
 
     name: str
@@ -94,6 +96,7 @@ class PreparedStatement(msgspec.Struct, eq=False):
     described_columns: list[tuple[int, str]] | None = None
     values: LongValues | None = None
     lists: ParameterLists | None = None
+    alias: str = ""
 
 
 class Statements:
@@ -156,7 +159,8 @@ class Statements:
         if node is not None and self._block.state is FAILED and not ast.is_transaction_exit(node):
             raise in_failed_transaction()
         self.plan_first(statement)
-        statement.lacks_comments = text is not sql
+        if text is not sql:  # Tracing libraries put a different comment on each execution.
+            statement.lacks_comments, statement.alias = True, "" if sql.startswith(TOOL_MARKS) else text
         self.by_name[name] = statement
         return statement
 

@@ -1,4 +1,4 @@
-"""The rows of the region's sessions in pg_stat_activity and related views, and signals to the sessions of all regions.
+"""The rows of the cluster's sessions in pg_stat_activity and related views, and signals to those sessions.
 
 Nothing is replicated. A statement asks the other nodes when it needs their sessions, and applies the privilege rules
 itself, so the same rules hold for the sessions of all nodes.
@@ -14,21 +14,16 @@ from frontend.errors import SqlError
 from frontend.evaluation.system_information import NO_SESSION, NodeActivity, SenderRow, SessionRow, SignalName
 from frontend.session.state.client import Client, clients_of
 from frontend.session.state.clock import POSTGRES_EPOCH_US
-from frontend.session.state.region_requests import all_nodes, ask_region
+from frontend.session.state.region_requests import ClusterReports, all_nodes, ask_region, serve_report
 from frontend.wire.cancellation import NODE_SHIFT
 from frontend.wire.codec.messages import admin_shutdown
 from journal.channel import Kind
 
 if TYPE_CHECKING:
-    import asyncio
-
     from frontend.services.node_state import Services
 
 TEXT_CHARACTERS_MAX = 1024
 """The length of a query text that is sent to another node, like PostgreSQL's track_activity_query_size."""
-
-REUSE_SECONDS = 1.0
-"""How long a statement reuses the answers of other nodes, so that a nested loop does not ask once for each row."""
 
 _ANOTHER_NODE = -1
 """The reply to a signal from a node that does not own the process ID."""
@@ -40,57 +35,34 @@ class _SignalRequest(msgspec.Struct, array_like=True):
     role: int
 
 
-_ACTIVITY = Kind[int, NodeActivity]("activity")
+ACTIVITY = Kind[int, NodeActivity]("activity")
 _SIGNAL = Kind[_SignalRequest, int]("signal")
 
 
 def serve_activity(services: Services) -> None:
-    """Answer the requests that `RegionActivity` sends from other nodes."""
-    services.region.serve(_ACTIVITY, lambda link, _, reply: reply(_shortened(_node_activity(services))))
+    """Answer the requests that other nodes send for this node's sessions."""
+    serve_report(services, ACTIVITY, lambda _: _shortened(node_activity(services)))
     services.region.serve(_SIGNAL, lambda link, request, reply: reply(_signal_here(services, request)))
 
 
-class RegionActivity:
-    """One session's access to the sessions of its region. Its methods wait, so the statement must run as a task."""
+def is_own_process(services: Services, process_id: int) -> bool:
+    """Check whether only this node can have a session with this process ID. False for 0."""
+    return process_id != 0 and process_id >> NODE_SHIFT == services.backend.node_id
 
-    __slots__ = ("_client", "_expiry", "_others", "_statement_us")
 
-    def __init__(self, client: Client) -> None:
-        self._client = client
-        self._others: list[NodeActivity] = []
-        self._statement_us = 0  # the start of the statement that received `_others`
-        self._expiry: asyncio.TimerHandle | None = None
-
-    def nodes(self) -> list[NodeActivity]:
-        """Return the activity of this node, and of each other node that answers. Warn about those that do not."""
-        client = self._client
-        if client.services.region.is_alone:
-            return [_node_activity(client.services, client)]
-        if self._statement_us != client.context.statement_timestamp:
-            self._forget()
-            self._others = list(ask_region(client, _ACTIVITY, 0).values())
-            self._statement_us = client.context.statement_timestamp
-            self._expiry = client.connection.loop.call_later(REUSE_SECONDS, self._forget)
-        return [_node_activity(client.services, client), *self._others]
-
-    def signal(self, process_id: int, name: SignalName | None, role: int) -> int | None:
-        """Implement `SystemInformation.signal`."""
-        client, request = self._client, _SignalRequest(process_id, name, role)
-        if name == "cancel" and process_id == client.connection.startup.process_id:
-            raise SqlError("57014", "canceling statement due to user request")
-        found = _signal_here(client.services, request)
-        if found == _ANOTHER_NODE:
-            self._forget()
-            replies = ask_region(
-                client, _SIGNAL, request, lambda reply: reply != _ANOTHER_NODE, among=all_nodes(client)
-            )
-            found = max(replies.values(), default=_ANOTHER_NODE)
-        return None if found == _ANOTHER_NODE else found
-
-    def _forget(self) -> None:
-        if self._expiry is not None:
-            self._expiry.cancel()
-        self._others, self._statement_us, self._expiry = [], 0, None
+def send_signal(
+    client: Client, reports: ClusterReports, process_id: int, name: SignalName | None, role: int
+) -> int | None:
+    """Implement `SystemInformation.signal`. It may wait, so the statement must run as a task."""
+    request = _SignalRequest(process_id, name, role)
+    if name == "cancel" and process_id == client.connection.startup.process_id:
+        raise SqlError("57014", "canceling statement due to user request")
+    found = _signal_here(client.services, request)
+    if found == _ANOTHER_NODE:
+        reports.forget()
+        replies = ask_region(client, _SIGNAL, request, lambda reply: reply != _ANOTHER_NODE, among=all_nodes(client))
+        found = max(replies.values(), default=_ANOTHER_NODE)
+    return None if found == _ANOTHER_NODE else found
 
 
 def _signal_here(services: Services, request: _SignalRequest) -> int:
@@ -116,11 +88,13 @@ def _signal_here(services: Services, request: _SignalRequest) -> int:
     return role
 
 
-def _node_activity(services: Services, asking: Client | None = None) -> NodeActivity:
+def node_activity(services: Services, asking: Client | None = None) -> NodeActivity:
+    """Describe the clients of this node. `asking` is the session that wants them, if it is one of them."""
+    region = services.region
     rows = {client: session_row(client, is_asking=client is asking) for client in clients_of(services)}
     senders = [_sender_row(client, row) for client, row in rows.items() if row.is_sender]
     streams = [stream.row() for stream in services.sessions.http_streams.values()]
-    return NodeActivity(services.backend.node_id, services.region.name, list(rows.values()), senders, streams)
+    return NodeActivity(services.backend.node_id, region.name, list(rows.values()), senders, streams, region.label)
 
 
 def _shortened(node: NodeActivity) -> NodeActivity:

@@ -22,13 +22,13 @@ from frontend.evaluation.system_information import (
     LockRow,
     NameMappingRow,
     NodeActivity,
+    NodeStatements,
     PasswordUse,
     PreparedStatementRow,
     SessionRow,
     SettingRow,
     SignalName,
     SlotRow,
-    StatementRow,
     Steps,
     TableActivity,
     UsageHour,
@@ -41,9 +41,10 @@ from frontend.services.transaction_registry import LOWEST_ID
 from frontend.session.commands import concurrent_index
 from frontend.session.state.client import clients_of
 from frontend.session.state.open_transactions import local_status
+from frontend.session.state.region_requests import ClusterReports, all_nodes
 from frontend.session.state.tracked_writers import require_tracking, untracked_snapshot
-from frontend.session.system import node_statistics, pg_locks, webhook_functions
-from frontend.session.system.activity import RegionActivity, session_row
+from frontend.session.system import cluster_statistics, node_statistics, pg_locks, webhook_functions
+from frontend.session.system.activity import ACTIVITY, is_own_process, node_activity, send_signal, session_row
 from frontend.session.system.hba_views import mapping_rows, rule_rows
 from frontend.session.system.node_calls import runs_in_node, waits_in_node
 from frontend.session.system.slot_functions import SlotFunctions
@@ -63,7 +64,7 @@ from frontend.transaction.transaction import Transaction
 from frontend.types.datetime import UNIX_EPOCH_MICROSECONDS
 from frontend.types.snapshots import make_snapshot
 from frontend.types.streamed_size import row_limit_bytes
-from journal.event import FIRST_ORDERED_ID
+from journal.event import FIRST_ORDERED_ID, NO_PROVENANCE
 from journal.log.lookup import author_of, positions_between, some_records
 from journal.process_time import expiry_time
 from journal.trusted_time import FOREVER_US
@@ -108,11 +109,11 @@ class SessionInformation:
     It implements `frontend.evaluation.system_information.SystemInformation`.
     """
 
-    __slots__ = ("_activity", "_client", "_id_source")
+    __slots__ = ("_client", "_id_source", "_reports")
 
     def __init__(self, client: Client) -> None:
         self._client = client
-        self._activity = RegionActivity(client)
+        self._reports = ClusterReports(client)
         self._id_source: tuple[int, IdSource] | None = None  # with the timestamp that identifies its statement
 
     @runs_in_node
@@ -177,7 +178,7 @@ class SessionInformation:
         services = self._client.services
         if not services.region.has_distant_nodes:
             return []
-        # A transaction that is in both lists was open all the time, so its session is shown if it is in this region.
+        # A transaction that is in both lists was open all the time, so its session is shown if its node has answered.
         before = services.transactions.open_at(services.view.snapshot, self._written_log)
         shown = {session.xid for node in self.activity() for session in node.sessions}
         after = services.transactions.open_at(services.view.snapshot, self._written_log)
@@ -311,14 +312,22 @@ class SessionInformation:
 
     def conflicts(self) -> Iterator[list[tuple[Any, ...]]]:
         """Return the rows of sys.conflicts, in batches."""
-        return conflict_rows(
-            list(self._client.services.committer.conflicts.latest), self._client.context, self.author_of
-        )
+        client = self._client
+        nodes = cluster_statistics.conflicts(client, self.reported_conflicts())
+        return conflict_rows(nodes, client.context, client.services.committer.conflicts.winners, self.author_of)
+
+    @runs_in_node
+    def reported_conflicts(self) -> cluster_statistics.ReportedConflicts:
+        """Return the recent conflicts of the other nodes in the session's database."""
+        return cluster_statistics.reported_conflicts(self._client, self._reports)
 
     @waits_in_node
     def author_of(self, txid: int, after: int, through: int) -> Steps[Provenance | None]:
         """Return the provenance of a transaction committed between two commit timestamps, or None."""
-        return (yield from author_of(self._written_log(), txid, (after, through)))
+        author = yield from author_of(self._written_log(), txid, (after, through))
+        if through <= self._client.view.snapshot:  # Otherwise this node may get the transaction later.
+            self._client.services.committer.conflicts.note_winner(txid, author or NO_PROVENANCE)
+        return author
 
     @runs_in_node
     def journal_span(self, wanted: JournalRange, snapshot: int) -> tuple[int, int]:
@@ -464,14 +473,18 @@ class SessionInformation:
         return node_statistics.lock_moves(self._client)
 
     @runs_in_node
-    def locks(self) -> list[LockRow]:
+    def locks(self, process_id: int = 0) -> list[LockRow]:
         """Return the rows of pg_locks: all granted and awaited locks."""
-        return pg_locks.lock_rows(self._client)
+        return pg_locks.lock_rows(self._client, self._reports, process_id)
+
+    def own_wait(self) -> tuple[LockRow, list[int]] | None:
+        """Return the lock that this session awaits and the process IDs that block it, or None if it awaits none."""
+        return pg_locks.own_wait(self._client, self._reports)
 
     @runs_in_node
     def blocking(self, process_id: int) -> list[int]:
         """Return the process IDs of the sessions that block the given one (pg_blocking_pids)."""
-        return pg_locks.blocking(self._client, process_id)
+        return pg_locks.blocking(self._client, self._reports, process_id)
 
     @waits_in_node
     def take_lock(self, key: AdvisoryKey, is_shared: bool, in_transaction: bool, waits: bool) -> Steps[bool]:
@@ -535,12 +548,14 @@ class SessionInformation:
         services = self._client.services
         return mapping_rows(services.options.facts["ident_file"], services.options.name_mappings())
 
-    def activity(self) -> list[NodeActivity]:
-        """Return the clients of each node of the region."""
-        if (worker_side := self._client.replies.worker_side) is not None and not self._client.services.region.is_alone:
-            nodes: list[NodeActivity] = worker_side.ask("system", "activity")
-            return nodes
-        return self._activity.nodes()
+    @runs_in_node
+    def activity(self, process_id: int = 0) -> list[NodeActivity]:
+        """Return the clients of each node of the cluster, or only of this one if it has the given process ID."""
+        client, others = self._client, {}
+        if not is_own_process(client.services, process_id):
+            pg_locks.prefetch(self._reports)
+            others = self._reports.replies(ACTIVITY, 0)
+        return [node_activity(client.services, client), *others.values()]
 
     def own_login(self) -> SessionRow:
         """Describe this session. Raise 0A000 on a disposable node, where a policy would see another connection."""
@@ -611,8 +626,8 @@ class SessionInformation:
 
     @runs_in_node
     def signal(self, process_id: int, name: SignalName | None = None, role: int = 0) -> int | None:
-        """Find a session or HTTP stream of the region, optionally signal it, and return its login role's OID."""
-        return self._activity.signal(process_id, name, role)
+        """Find a session or HTTP stream of the cluster, optionally signal it, and return its login role's OID."""
+        return send_signal(self._client, self._reports, process_id, name, role)
 
     @runs_in_node
     def replication_slots(self) -> list[SlotRow]:
@@ -709,28 +724,21 @@ class SessionInformation:
         counted = self._client.services.statistics.analyzed_rows(table)
         return -1.0 if counted is None else float(counted)
 
-    def statements(self) -> Iterator[StatementRow]:
-        """Return the rows of pg_stat_statements."""
-        if self._client.services.region.siblings:
-            return iter(self.node_statements())
-        return node_statistics.statements(self._client)
-
     @runs_in_node
-    def node_statements(self) -> list[StatementRow]:
-        """Implement `statements` for a node with several processes."""
-        return list(node_statistics.statements(self._client))
+    def statements(self) -> list[NodeStatements]:
+        """Return the statement statistics of each node of the cluster."""
+        return cluster_statistics.statements(self._client, self._reports)
 
     def usage(self) -> Iterator[UsageHour]:
         """Return the usage of all nodes, hour by hour."""
         return self._client.services.usage.hours()
 
+    @runs_in_node
     def reset_statements(self, role: int, database: int, number: int) -> None:
         """Reset the pg_stat_statements entries that match a role, database and query ID; 0 matches all."""
-        if (worker_side := self._client.replies.worker_side) is not None:
-            worker_side.ask("system", "reset_statements", role, database, number)
-            self._client.services.statement_statistics.reset(role, database, number)
-        else:
-            node_statistics.reset_statements(self._client, role, database, number)
+        if all_nodes(self._client):
+            self._require_task()
+        cluster_statistics.reset_statements(self._client, self._reports, role, database, number)
 
     def table_activity(self, table: Table) -> TableActivity:
         """Return the table's row activity counters."""

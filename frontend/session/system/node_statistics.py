@@ -8,12 +8,9 @@ included. The functions wait for the answers, and so must not run in a forked wo
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterator
-from itertools import chain
 from typing import TYPE_CHECKING
 
-from frontend.evaluation.system_information import DatabaseActivity, StatementRow, TableActivity
-from frontend.services.statement_statistics import Entry, StatementStatistics
+from frontend.evaluation.system_information import DatabaseActivity, TableActivity
 from frontend.session.state.region_requests import ask_region
 from frontend.stream.slots import SlotCounters
 from journal.channel import Kind
@@ -23,11 +20,6 @@ if TYPE_CHECKING:
     from frontend.services.node_state import Services
     from frontend.session.state.client import Client
 
-STATEMENT_PARTS = 8
-"""The statement statistics are fetched in this many parts, because all of them may not fit in one message."""
-
-_STATEMENTS = Kind[int, list[Entry]]("statement statistics")
-_RESET = Kind[tuple[int, int, int], bool]("reset statement statistics")
 _DATABASE = Kind[int, DatabaseActivity]("database activity")
 _TABLE = Kind[tuple[int, int], list[TableActivity]]("table activity")
 _SLOTS = Kind[int, dict[str, SlotCounters]]("slot counters")
@@ -36,44 +28,16 @@ _MOVES = Kind[int, dict[int, int]]("lock moves")
 
 def serve_statistics(services: Services) -> None:
     """Answer the requests that this module sends from the node's other processes."""
-    region, statistics = services.region, services.statement_statistics
-
-    def reset(role: int, database: int, number: int) -> bool:
-        statistics.reset(role, database, number)
-        return True
-
-    def statements_in(part: int) -> list[Entry]:
-        return [entry for entry in statistics.entries() if hash(entry[0]) % STATEMENT_PARTS == part]
+    region = services.region
 
     def of_table(oid: int, storage: int) -> list[TableActivity]:
         table = services.view.catalogs.find(oid)
         return [services.statistics.activity(table)] if isinstance(table, Table) and table.storage == storage else []
 
-    region.serve(_STATEMENTS, lambda link, part, reply: reply(statements_in(part)))
-    region.serve(_RESET, lambda link, wanted, reply: reply(reset(*wanted)))
     region.serve(_DATABASE, lambda link, database, reply: reply(_database_here(services, database)))
     region.serve(_TABLE, lambda link, wanted, reply: reply(of_table(*wanted)))
     region.serve(_SLOTS, lambda link, _, reply: reply(services.slots.counters))
     region.serve(_MOVES, lambda link, _, reply: reply(dict(services.row_locks.moves)))
-
-
-def statements(client: Client) -> Iterator[StatementRow]:
-    """Return the rows of pg_stat_statements."""
-    services = client.services
-    statistics = services.statement_statistics
-    if siblings := services.region.siblings:
-        entries = statistics.entries()
-        for part in range(STATEMENT_PARTS):
-            entries += chain.from_iterable(ask_region(client, _STATEMENTS, part, among=siblings).values())
-        statistics = StatementStatistics()
-        statistics.merge(entries)
-    return statistics.rows(is_multi_region=services.usage.is_multi_region())
-
-
-def reset_statements(client: Client, role: int, database: int, number: int) -> None:
-    """Reset the pg_stat_statements entries that match a role, database and query ID; 0 matches all."""
-    ask_region(client, _RESET, (role, database, number), among=client.services.region.siblings)
-    client.services.statement_statistics.reset(role, database, number)
 
 
 def database_activity(client: Client, database: int) -> DatabaseActivity:

@@ -7,23 +7,32 @@ include the waits of other nodes' sessions for its sessions (`frontend.locks.tok
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple
+
+import msgspec
 
 from frontend.evaluation.system_information import LockRow
 from frontend.locks.modes import PG_LOCKS_NAMES, ROW_EXCLUSIVE
-from frontend.locks.table import FIRST_ADVISORY_KEY, LockOwner, LockTable
+from frontend.locks.table import FIRST_ADVISORY_KEY, LockOwner, LockTable, Waiter
 from frontend.locks.token_table import OrderedWaiter, RemoteOwner
 from frontend.session.state.advisory_locks import advisory_fields
 from frontend.session.state.client import Client, clients_of
-from frontend.session.state.region_requests import all_nodes, ask_region
+from frontend.session.state.region_requests import ClusterReports, serve_report, warn_about
+from frontend.session.system.activity import ACTIVITY, is_own_process
 from journal.channel import Kind
 
 if TYPE_CHECKING:
     from frontend.services.node_state import Services
 
+ROWS_MAX = 20_000
+"""The number of locks that a node reports to another."""
+
+PREFETCHED_KEYS_MAX = 5000
+"""A node with more locks than this, including those on rows, reports them only to a statement that needs them."""
+
+_LEFT_OUT = "The locks of its sessions, and the waits for those, are left out."
 _OID_MAX = _XID_MASK = 0xFFFFFFFF
-_LOCK_ROWS = Kind[int, list[LockRow]]("pg_locks")
-_BLOCKING = Kind[int, list[int]]("pg_blocking_pids")
 
 
 class Session(NamedTuple):
@@ -34,16 +43,92 @@ class Session(NamedTuple):
     waits_since_us: int
 
 
+class NodeLocks(msgspec.Struct, array_like=True):
+    """The locks and waits in one node's table.
+
+    Attributes:
+        is_complete: False if rows are missing, because there are too many.
+        groups, waits: For each waiting process ID, the sessions that block it, as (index of a group, count). Those are
+            the first process IDs of that group. Listing them for each waiter would take quadratic space.
+    """
+
+    is_complete: bool
+    rows: list[LockRow]
+    groups: list[list[int]]
+    waits: dict[int, list[tuple[int, int]]]
+
+    def blocking(self, process_id: int) -> list[int]:
+        """Return the process IDs that block a session in this table."""
+        return [each for group, count in self.waits.get(process_id, ()) for each in self.groups[group][:count]]
+
+
+_LOCKS = Kind[bool, NodeLocks]("locks and waits")
+"""The body says whether the statement is known to need the rows."""
+
+
 def serve_lock_views(services: Services) -> None:
-    """Answer the requests that `lock_rows` and `blocking` send from other nodes."""
-    services.region.serve(_LOCK_ROWS, lambda link, _, reply: reply(list(_node_rows(services))))
-    services.region.serve(_BLOCKING, lambda link, process_id, reply: reply(_node_blocking(services, process_id)))
+    """Answer the requests that this module sends from other nodes."""
+
+    def report(needs_rows: bool) -> NodeLocks:
+        sessions = sessions_by_owner(services)
+        groups, waits = _node_waits(services.row_locks, sessions)
+        own = [owner for owner in sessions if not isinstance(owner, RemoteOwner)]
+        if not needs_rows and sum([len(owner.locked_keys) for owner in own]) > PREFETCHED_KEYS_MAX:
+            return NodeLocks(False, [], groups, waits)
+        rows = [*islice(_node_rows(services), ROWS_MAX + 1)]
+        return NodeLocks(len(rows) <= ROWS_MAX, rows[:ROWS_MAX], groups, waits)
+
+    serve_report(services, _LOCKS, report)
 
 
-def lock_rows(client: Client) -> list[LockRow]:
-    """Return the rows of pg_locks. As in PostgreSQL, a row lock wait appears as a wait for a transaction ID."""
-    others = ask_region(client, _LOCK_ROWS, 0, among=all_nodes(client))
-    return _with_current_ids([*_node_rows(client.services), *[row for rows in others.values() for row in rows]])
+def prefetch(reports: ClusterReports) -> None:
+    """Ask for the sessions and the locks of the other nodes together, because queries often join them."""
+    reports.prefetch(ACTIVITY, 0)
+    reports.prefetch(_LOCKS, False)
+
+
+def lock_rows(client: Client, reports: ClusterReports, process_id: int) -> list[LockRow]:
+    """Implement `SystemInformation.locks`. As in PostgreSQL, a row lock wait appears as a wait for a transaction ID."""
+    others: dict[str, NodeLocks] = {}
+    if not _is_running_here(client.services, process_id):
+        prefetch(reports)
+        others = reports.replies(_LOCKS, False, _LEFT_OUT)
+        if not all(node.is_complete for node in others.values()):
+            others = reports.replies(_LOCKS, True, _LEFT_OUT)
+        truncated = {name for name, node in others.items() if not node.is_complete}
+        warn_about(client, truncated, "Its other locks are left out.", f"has more than {ROWS_MAX} locks")
+    return _with_current_ids([*_node_rows(client.services), *[row for node in others.values() for row in node.rows]])
+
+
+def blocking(client: Client, reports: ClusterReports, process_id: int) -> list[int]:
+    """Return the sorted process IDs of the sessions that block the given one."""
+    if _is_running_here(client.services, process_id):
+        return []
+    prefetch(reports)
+    others = [node.blocking(process_id) for node in reports.replies(_LOCKS, False, _LEFT_OUT).values()]
+    return sorted(set(_node_blocking(client.services, process_id)).union(*others))
+
+
+def own_wait(client: Client, reports: ClusterReports) -> tuple[LockRow, list[int]] | None:
+    """Implement `SystemInformation.own_wait`. It is for the server's log, so the client gets no warning."""
+    process_id = client.connection.startup.process_id
+    reports.forget()
+    others = reports.replies(_LOCKS, True, None).values()
+    rows = _with_current_ids([*_node_rows(client.services), *[row for node in others for row in node.rows]])
+    awaited = next((row for row in rows if row.process_id == process_id and not row.granted), None)
+    ahead = set(_node_blocking(client.services, process_id)).union(*[node.blocking(process_id) for node in others])
+    return None if awaited is None else (awaited, sorted(ahead))
+
+
+def _is_running_here(services: Services, process_id: int) -> bool:
+    """Check whether a process ID is this node's and waits for no lock. No other node then knows anything about it."""
+    if not is_own_process(services, process_id):
+        return False
+    client = next((each for each in clients_of(services) if each.connection.startup.process_id == process_id), None)
+    if client is None:
+        return True
+    transaction = client.block.transaction
+    return not client.lock_wait.kind and client.locks.waiter is None and not (transaction and transaction.waiter)
 
 
 def _with_current_ids(rows: list[LockRow]) -> list[LockRow]:
@@ -55,17 +140,40 @@ def _with_current_ids(rows: list[LockRow]) -> list[LockRow]:
     return [row for row in rows if not row.transactionid] + [*dict.fromkeys(renumbered)]
 
 
-def blocking(client: Client, process_id: int) -> list[int]:
-    """Return the sorted process IDs of the sessions that block the given one."""
-    others = ask_region(client, _BLOCKING, process_id, among=all_nodes(client))
-    return sorted(set(_node_blocking(client.services, process_id)).union(*others.values()))
-
-
 def _node_blocking(services: Services, process_id: int) -> list[int]:
     sessions = sessions_by_owner(services)
     waiters = [owner.waiter for owner, session in sessions.items() if session.process_id == process_id]
     ahead = [other for waiter in waiters if waiter is not None for other in services.row_locks.ahead_of(waiter)]
     return [sessions[other].process_id for other in ahead if other in sessions]
+
+
+def _node_waits(
+    table: LockTable, sessions: dict[LockOwner, Session]
+) -> tuple[list[list[int]], dict[int, list[tuple[int, int]]]]:
+    """Return `groups` and `waits` of `NodeLocks`, which give the same result as `_node_blocking` for each waiter."""
+    groups: list[list[int]] = []
+    waits: dict[int, list[tuple[int, int]]] = {}
+    holder_groups: dict[tuple[int, ...], int] = {}
+    for key, queue in table.queues.items():
+        # `Waiter.waits_behind` looks only at these two attributes of the earlier waiter, so one stands for its group.
+        earlier: dict[tuple[int, bool], tuple[Waiter, int]] = {}
+        for waiter in queue:
+            if (session := sessions.get(waiter.transaction)) is None:
+                continue  # a background job
+            blockers = table.blockers(key, waiter.transaction, waiter.strength)
+            holders = tuple([sessions[each].process_id for each in blockers if each in sessions])
+            if holder_groups.setdefault(holders, len(groups)) == len(groups):
+                groups.append([*holders])
+            ahead = [holder_groups[holders]]
+            ahead += [group for other, group in earlier.values() if waiter.waits_behind(other)]
+            if waiter.transaction.waiter is waiter:
+                waits.setdefault(session.process_id, []).extend([(group, len(groups[group])) for group in ahead])
+
+            _, own_group = earlier.setdefault((waiter.strength, waiter.is_upgrade), (waiter, len(groups)))
+            if own_group == len(groups):
+                groups.append([])
+            groups[own_group].append(session.process_id)
+    return groups, waits
 
 
 def sessions_by_owner(services: Services) -> dict[LockOwner, Session]:
@@ -87,6 +195,7 @@ def sessions_by_owner(services: Services) -> dict[LockOwner, Session]:
 
 def _node_rows(services: Services) -> Iterator[LockRow]:
     sessions, table = sessions_by_owner(services), services.row_locks
+    yield from _wait_rows(table, sessions)  # These come first, so that they are among the `ROWS_MAX`.
     for client in clients_of(services):
         transaction, entry = client.block.transaction, client.block.commit.registration
         if transaction is not None and entry is not None and entry.txid and not entry.has_ended:
@@ -97,7 +206,6 @@ def _node_rows(services: Services) -> Iterator[LockRow]:
             for key in dict.fromkeys(listed):
                 for mode in table.modes_of(key, owner) if not _OID_MAX < key < FIRST_ADVISORY_KEY else ():
                     yield _named_lock(key, sessions[owner], mode, is_granted=True)
-    yield from _wait_rows(table, sessions)
 
 
 def _wait_rows(table: LockTable, sessions: dict[LockOwner, Session]) -> Iterator[LockRow]:

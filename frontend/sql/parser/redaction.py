@@ -15,6 +15,12 @@ _SECRETS = ("password", "secret", "token", "webhook", "crypt", "hmac", "digest")
 """Substrings that suggest that a statement's literals are secret. "crypt" also covers all of pgcrypto's ciphers."""
 
 _MARK = re.compile(r"\0.")
+_PARAMETER = re.compile(r"\$[0-9]")
+_LIKELY_LITERAL = re.compile(
+    r"""("[^"]*+"|--[^\n\r]*+|/\*.*?(?:\*/|\Z))|\b[eE]'(?>[^'\\]++|\\.|'')*+'?|'(?>[^']++|'')*+'?|\b[0-9][\w.]*+""",
+    re.DOTALL,
+)
+"""Finds strings and numbers, also between dollar quotes. Group 1 is a quoted name or a comment, which is neither."""
 _EXECUTE = re.compile(r"\bexecute\s++[^\s(]++\s*+\(", re.IGNORECASE)
 _TOKEN = re.compile(
     r"""(?P<blank>(?>\s|--[^\n\r]*+)++)|(?P<comment>/\*)"""
@@ -52,6 +58,10 @@ def normalized(sql: str, key: str) -> str:
     """
     if may_contain_secret(sql):
         return truncated("".join(_tokens(sql, keeps_literals=False)), TEXT_CHARACTERS_MAX)
+
+    # A text that the plan cache cannot lift would otherwise get an entry for each set of values.
+    if "\0" not in key and not _PARAMETER.search(key):
+        key = _LIKELY_LITERAL.sub(lambda found: found[1] or "\0s", key)
     numbers = count(1)
     return truncated(_MARK.sub(lambda _: f"${next(numbers)}", key), TEXT_CHARACTERS_MAX)
 

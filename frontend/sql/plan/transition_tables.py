@@ -19,6 +19,7 @@ class TransitionTable:
     schema = ""
     is_table = is_indexed = False
     lookup_keys = conditioned = frozenset[int]()
+    process_key = -1
     order = -1
 
     def __init__(self, name: str, relation: Table | View) -> None:

@@ -68,6 +68,10 @@ class VirtualRelation(Protocol):
         """Return the indexes of the columns by which `lookup` finds rows without generating all of them."""
 
     @property
+    def process_key(self) -> int:
+        """Return the index of the column with a process ID if `lookup` by it can spare asking other nodes, or -1."""
+
+    @property
     def conditioned(self) -> frozenset[int]:
         """Return the indexes of the columns for which the relation accepts pushed-down conditions.
 

@@ -839,8 +839,10 @@ def virtual_key(scan: logical.VirtualScan, conditions: Sequence[logical.Expressi
     Columns that identify an object are preferred, because the relation then computes only that object's rows.
     Categories come last.
     """
-    if not scan.relation.is_indexed or not ENABLED.catalog_lookups:
+    if not ENABLED.catalog_lookups:
         return None
+    if not scan.relation.is_indexed:
+        return _process_key(scan, conditions)
     own, keys = walk.produced_columns(scan), scan.relation.lookup_keys
     columns = zip(scan.columns, scan.positions, strict=True)
     for column, position in sorted(columns, key=lambda at: (at[1] not in keys, is_category(scan, at[1]))):
@@ -853,6 +855,17 @@ def virtual_key(scan: logical.VirtualScan, conditions: Sequence[logical.Expressi
             if match.kind in ("in", "any"):
                 listed = logical.ArrayConstructor(type=pg_type_rows()[column.type].array, elements=tuple(match.items))
                 return VirtualPath(key=(position, match.value or listed), key_is_array=True)
+    return None
+
+
+def _process_key(scan: logical.VirtualScan, conditions: Sequence[logical.Expression]) -> VirtualPath | None:
+    """Return a path that looks up one session, or None. Each lookup lists a node's sessions, so joins do not use it."""
+    for column, position in zip(scan.columns, scan.positions, strict=True):
+        key = logical.ColumnRef(type=column.type, typmod=column.typmod, id=column.id)
+        for condition in conditions if position == scan.relation.process_key else ():
+            match = _match(condition, key, walk.produced_columns(scan))
+            if match and match.kind == "=" and match.value is not None and not walk.references(match.value):
+                return VirtualPath(key=(position, match.value))
     return None
 
 

@@ -47,6 +47,7 @@ from storage.optimizations import ENABLED
 
 Row = tuple[Any, ...]
 RowsFunction = Callable[[Context], Iterable[Row]]
+ProcessRowsFunction = Callable[[Context, int], Iterable[Row]]
 BatchesFunction = Callable[[Context, VirtualScanRequest], Iterable[list[Row]]]
 StoredRows = Callable[[Context, dict[str, Any]], Iterable[Row]]
 Overlay = Callable[[Row, Context], Row]
@@ -98,6 +99,7 @@ class VirtualRelation(Struct, eq=False):
         conditioned: Indexes of the columns whose query conditions are pushed down to `batches`.
         order: Index of the column by which `batches` orders the rows, or -1 if there is none.
         lookup_keys: Indexes of the columns by which `lookup` finds rows without computing all of them.
+        process_key: Index of the column with a process ID if `lookup` by it can spare asking other nodes, or -1.
     """
 
     schema: str
@@ -109,7 +111,9 @@ class VirtualRelation(Struct, eq=False):
     conditioned: frozenset[int] = frozenset()
     order: int = -1
     lookup_keys: frozenset[int] = frozenset()
+    process_key: int = -1
     _rows: RowsFunction | None = None
+    _rows_of_process: ProcessRowsFunction | None = None
     _batches: BatchesFunction | None = None
     _from_catalog: bool = False
     _by_search_path: bool = False
@@ -145,7 +149,7 @@ class VirtualRelation(Struct, eq=False):
 
     def with_first_rows(self, first: RowsFunction) -> VirtualRelation:
         """Return a copy that lists the rows of `first`, and computes its own only afterward."""
-        return replace(self, _rows=lambda context: [*first(context), *self._all_rows(context)])
+        return replace(self, process_key=-1, _rows=lambda context: [*first(context), *self._all_rows(context)])
 
     def batches(self, context: Context, reading: VirtualScanRequest) -> Iterable[list[Row]]:
         """Return batches of rows, limited to what the statement requests in `reading`."""
@@ -218,6 +222,8 @@ class VirtualRelation(Struct, eq=False):
         """Return the rows whose column at `position` (from 0) equals `value`. NULL matches no row."""
         if value is None:
             return ()
+        if position == self.process_key and self._rows_of_process is not None and isinstance(value, int):
+            return [row for row in self._rows_of_process(context, value) if row[position] == value]
         if not self.is_indexed or isinstance(value, list):  # A list cannot be the key of an index.
             return [row for row in self.rows(context) if row[position] == value]
 
@@ -316,6 +322,26 @@ def rows_of(
             relation._rows = function
             relation._from_catalog = from_catalog
             relation._overlay = overlay
+        return function
+
+    return register
+
+
+def rows_by_process(schema: str, name: str) -> Callable[[ProcessRowsFunction], ProcessRowsFunction]:
+    """Register the row function of a relation that has a column `pid`, and rows from all nodes.
+
+    The function takes the only process ID whose rows are needed, or 0. It may return other rows too.
+    """
+
+    def register(function: ProcessRowsFunction) -> ProcessRowsFunction:
+        def all_rows(context: Context) -> Iterable[Row]:
+            return function(context, 0)
+
+        all_rows.__doc__ = function.__doc__
+        rows_of(schema, name, from_catalog=False)(all_rows)
+        relation = _relations()[schema, name]
+        relation.process_key = [column for column, _, _ in relation.columns].index("pid")
+        relation._rows_of_process = function
         return function
 
     return register
@@ -420,6 +446,8 @@ _SYS_COLUMNS: dict[str, tuple[tuple[str, int], ...]] = {
         ("winner_node", 23),
         ("winner_username", 25),
         ("winner_application", 25),
+        ("node_name", 25),
+        ("region", 25),
     ),
     "webhooks": (
         ("name", 25),
@@ -463,7 +491,7 @@ _SYS_COLUMNS: dict[str, tuple[tuple[str, int], ...]] = {
         ("total_dpu", 701),
         ("stored_bytes", 20),
     ),
-    "sessions": (("pid", 23), ("node", 23), ("node_name", 25), ("principal", 25)),
+    "sessions": (("pid", 23), ("node", 23), ("node_name", 25), ("principal", 25), ("region", 25)),
     "statements": (
         ("userid", 26),
         ("dbid", 26),
@@ -483,10 +511,32 @@ _SYS_COLUMNS: dict[str, tuple[tuple[str, int], ...]] = {
         ("transaction_id_ms", 701),
         ("commit_ms", 701),
         ("request_ms", 701),
+        ("queryid", 20),
+        ("max_exec_time", 701),
+        ("node", 23),
+        ("node_name", 25),
+        ("region", 25),
     ),
 }
 _SYS_COLUMNS["schema_changes"] = (*_SYS_COLUMNS["journal"][:9], ("name", 25), ("operation", 25), ("kind", 25))
 _SYS_COLUMNS["lock_moves"] = (*_SYS_COLUMNS["storage"][:3], ("moves", 20))
+_SYS_COLUMNS["locks"] = (
+    ("pid", 23),
+    ("locktype", 25),
+    ("database", 26),
+    ("relation", 26),
+    ("transactionid", 28),
+    ("classid", 26),
+    ("objid", 26),
+    ("objsubid", 21),
+    ("mode", 25),
+    ("granted", 16),
+    ("waitstart", 1184),
+    ("blocked_by", 1007),
+    ("node", 23),
+    ("node_name", 25),
+    ("region", 25),
+)
 
 
 @cache

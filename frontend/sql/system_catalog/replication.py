@@ -35,7 +35,7 @@ def _pg_stat_replication_slots(context: Context) -> Iterator[Row]:
 
 @rows_of("pg_catalog", "pg_stat_replication", from_catalog=False)
 def _pg_stat_replication(context: Context) -> Iterator[Row]:
-    """Yield the replication connections and HTTP change streams of the region."""
+    """Yield the replication connections and HTTP change streams of the cluster."""
     sees_all = context.principal.has_privileges_of(READ_ALL_STATS_ROLE_OID)
     for sender in [sender for node in context.system.activity() for sender in (*node.senders, *node.streams)]:
         session = sender.session

@@ -11,7 +11,7 @@ from cryptography import x509
 
 from frontend.evaluation.context import Context
 from frontend.evaluation.system_information import NodeActivity, SessionRow
-from frontend.sql.system_catalog.registry import Row, rows_of
+from frontend.sql.system_catalog.registry import Row, rows_by_process, rows_of
 from frontend.types.datetime import Interval
 from frontend.types.network import peer_address
 from frontend.types.zones import abbreviations, zone_of_abbreviation
@@ -45,10 +45,10 @@ def sessions_and_streams(node: NodeActivity) -> list[SessionRow]:
     return [*node.sessions, *[stream.session for stream in node.streams]]
 
 
-@rows_of("pg_catalog", "pg_stat_activity", from_catalog=False)
-def _pg_stat_activity(context: Context) -> Iterator[Row]:
-    """Yield one row per session of the region. Every role sees all sessions, but their details require privileges."""
-    for session in [session for node in context.system.activity() for session in sessions_and_streams(node)]:
+@rows_by_process("pg_catalog", "pg_stat_activity")
+def _pg_stat_activity(context: Context, process_id: int) -> Iterator[Row]:
+    """Yield one row per session of the cluster. Every role sees all sessions, but their details require privileges."""
+    for session in [session for node in context.system.activity(process_id) for session in sessions_and_streams(node)]:
         role = context.authority.objects.get(session.role)  # The role or the database may have been dropped meanwhile.
         database = context.authority.objects.get(session.database)
         who = (
@@ -80,9 +80,9 @@ def _pg_stat_activity(context: Context) -> Iterator[Row]:
         )  # fmt: skip
 
 
-@rows_of("pg_catalog", "pg_stat_ssl", from_catalog=False)
-def _pg_stat_ssl(context: Context) -> Iterator[Row]:
-    for session in [session for node in context.system.activity() for session in node.sessions]:
+@rows_by_process("pg_catalog", "pg_stat_ssl")
+def _pg_stat_ssl(context: Context, process_id: int) -> Iterator[Row]:
+    for session in [session for node in context.system.activity(process_id) for session in node.sessions]:
         seen = sees_session_of(context, session.role)
         version, cipher, bits = session.tls if seen else (None, None, None)
         certificate = (
@@ -91,9 +91,9 @@ def _pg_stat_ssl(context: Context) -> Iterator[Row]:
         yield (session.process_id, version is not None if seen else None, version, cipher, bits, *certificate)
 
 
-@rows_of("pg_catalog", "pg_stat_gssapi", from_catalog=False)
-def _pg_stat_gssapi(context: Context) -> Iterator[Row]:
-    for session in [session for node in context.system.activity() for session in node.sessions]:
+@rows_by_process("pg_catalog", "pg_stat_gssapi")
+def _pg_stat_gssapi(context: Context, process_id: int) -> Iterator[Row]:
+    for session in [session for node in context.system.activity(process_id) for session in node.sessions]:
         if sees_session_of(context, session.role):
             yield (session.process_id, False, None, False, False)
 
@@ -132,10 +132,10 @@ def _pg_stat_progress_create_index(context: Context) -> Iterator[Row]:
         yield (*where, job.table, job.index_oid, job.command, phase, 0, 0, 0, 0, 0, job.rows_total, job.rows_done, 0, 0)
 
 
-@rows_of("pg_catalog", "pg_locks", from_catalog=False)
-def _pg_locks(context: Context) -> Iterator[Row]:
-    """Yield the advisory locks of the whole cluster, and all other locks of this region."""
-    for lock in context.system.locks():
+@rows_by_process("pg_catalog", "pg_locks")
+def _pg_locks(context: Context, process_id: int) -> Iterator[Row]:
+    """Yield the locks of the whole cluster."""
+    for lock in context.system.locks(process_id):
         waits_since = None if lock.waits_since is None else lock.waits_since - POSTGRES_EPOCH_US
         yield (
             lock.locktype, lock.database, lock.relation, None, None, None, lock.transactionid, lock.classid, lock.objid,

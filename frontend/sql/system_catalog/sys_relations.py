@@ -11,10 +11,11 @@ from frontend.evaluation.context import Context
 from frontend.evaluation.system_information import JournalColumn, JournalRange
 from frontend.sql.plan.virtual_relations import Condition, VirtualScanRequest
 from frontend.sql.system_catalog.object_ddl import schema_name
-from frontend.sql.system_catalog.registry import Row, batches_of, rows_of
+from frontend.sql.system_catalog.registry import Row, batches_of, rows_by_process, rows_of
 from frontend.sql.system_catalog.relations import CLASS_OID
 from frontend.sql.system_catalog.sessions import sees_session_of, sessions_and_streams
 from frontend.sql.system_catalog.sizes import database_size, sees_all_rows, table_sizes, whole_pages
+from frontend.transaction.region_waits import CAUSES
 from frontend.types.datetime import UNIX_EPOCH_MICROSECONDS
 from storage.catalog.objects import READ_ALL_STATS_ROLE_OID, Table
 from storage.encoding import keys
@@ -47,30 +48,53 @@ def _jobs(context: Context) -> Iterator[Row]:
         yield (job.job_id, job.status, *about, job.started_at, job.updated_at)
 
 
-@rows_of("sys", "sessions", from_catalog=False)
-def _sessions(context: Context) -> Iterator[Row]:
-    """The node that serves each session in pg_stat_activity. Join the two with `USING (pid)`.
+@rows_by_process("sys", "sessions")
+def _sessions(context: Context, process_id: int) -> Iterator[Row]:
+    """The node and region that serve each session in pg_stat_activity. Join the two with `USING (pid)`.
 
     `principal` is the ARN that signed the session's IAM token. It is visible to the roles that may see its query.
     """
-    for node in context.system.activity():
+    for node in context.system.activity(process_id):
         for session in sessions_and_streams(node):
             principal = session.principal if sees_session_of(context, session.role) else None
-            yield (session.process_id, node.node_id, node.name, principal)
+            yield (session.process_id, node.node_id, node.name, principal, node.region or None)
+
+
+@rows_by_process("sys", "locks")
+def _locks(context: Context, process_id: int) -> Iterator[Row]:
+    """The main columns of pg_locks, with the node and region of the session that holds or awaits each lock.
+
+    `blocked_by` is the result of `pg_blocking_pids` for a lock that is not granted.
+    """
+    locks = context.system.locks(process_id)
+    places: dict[int, Row] = {}
+    for node in context.system.activity(process_id):
+        places |= {each.process_id: (node.node_id, node.name, node.region or None) for each in node.sessions}
+    for lock in locks:
+        waits_since = None if lock.waits_since is None else lock.waits_since + UNIX_EPOCH_MICROSECONDS
+        blockers = None if lock.granted else context.system.blocking(lock.process_id)
+        yield (
+            lock.process_id, lock.locktype, lock.database, lock.relation, lock.transactionid, lock.classid, lock.objid,
+            lock.objsubid, lock.mode, lock.granted, waits_since, blockers, *places.get(lock.process_id, (None,) * 3),
+        )  # fmt: skip
 
 
 @rows_of("sys", "statements", from_catalog=False)
 def _statements(context: Context) -> Iterator[Row]:
-    """The main columns of pg_stat_statements, for the roles whose sessions the current role may see.
+    """The main columns of pg_stat_statements, with one row for each statement on each node.
 
-    This relation needs no extension, and no role can put a view of its own in its place. Tools should read it.
+    A role sees the statements of the roles whose sessions it may see. This relation needs no extension, and no role can
+    put a view of its own in its place. Tools should read it, and group by `userid`, `dbid` and `queryid` for totals.
     The columns whose names end in `_ms` are the [waits for other regions](../concepts/regions.md#finding-waits).
     """
-    for each in context.system.statements():
-        if sees_session_of(context, each.role):
-            times, sizes = (each.total_ms, each.mean_ms), (each.bytes_read, each.bytes_written)
-            dpus = *each.dpus[1:3], sum(each.dpus)
-            yield (each.role, each.database, each.text, each.calls, *times, *sizes, *dpus, *each.region_waits_ms)
+    for node in context.system.statements():
+        for each in node.rows:
+            if sees_session_of(context, each.role):
+                yield (
+                    each.role, each.database, each.text, each.calls, each.total_ms, each.mean_ms, each.bytes_read,
+                    each.bytes_written, *each.dpus[1:3], sum(each.dpus), *each.region_waits_ms[: len(CAUSES)],
+                    each.number, each.max_ms, node.node_id, node.name, node.region or None,
+                )  # fmt: skip
 
 
 @rows_of("sys", "storage", from_catalog=False)
@@ -173,7 +197,7 @@ def _journal_range(reading: VirtualScanRequest) -> JournalRange:
 
 @batches_of("sys", "conflicts", conditioned=("occurred_at",))
 def _conflicts(context: Context, reading: VirtualScanRequest) -> Iterable[list[Row]]:
-    """The most recent transactions on this node that failed with a row or schema conflict.
+    """The most recent transactions of each node that failed with a row or schema conflict.
 
     Each row also identifies the transaction that won the conflict. See [Conflicts](history.md#conflicts-sysconflicts).
     """

@@ -35,6 +35,8 @@ from deploy.server.monitoring.metric_history import Point
 from deploy.tools.cli.demo import load_shop
 from frontend.wire.auth.access_keys import AccessKeys
 from frontend.wire.auth.sigv4 import create_token
+from tests.cluster.test_cluster_activity import make_leader
+from tests.cluster.test_cross_region_locks import near_and_far, running
 from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Fleet, until
 from tests.deploy.control.service.aws import Service
 from tests.local_cluster import LocalCluster
@@ -354,7 +356,9 @@ def test_activity(server: Server, console: Console) -> None:
         waiting = threads.submit(waiter.execute, update)
         try:
             console.visit("Activity")
-            expect(console.find("group", "Lock waits")).to_contain_text(f"{process}{holder.info.backend_pid}")
+            expect(console.find("group", "Lock waits")).to_contain_text(
+                re.compile(f"{process} shop.*row.*{holder.info.backend_pid} billing", re.S)
+            )
             expect(console.find("group", "Conflicts")).to_contain_text('public.products{"id": 3}1shopbilling')
             expect(console.find("group", "Statements")).to_contain_text("UPDATE products SET stock")
             assert execute(server, "SELECT count(*) FROM pg_stat_statements WHERE query LIKE '/* boreal console */%'")
@@ -370,6 +374,53 @@ def test_activity(server: Server, console: Console) -> None:
             expect(console.find("group", "Sessions")).not_to_contain_text("billing")
         finally:
             holder.close()
+
+
+def test_activity_shows_all_regions(open_console: Open, tmp_path: Path) -> None:
+    update = "UPDATE orders SET status = 'paid' WHERE id = 1"
+    with running(tmp_path) as cluster, ThreadPoolExecutor() as threads:
+        [here], [there] = near_and_far(cluster)
+        with (
+            closing(psycopg.connect(here.dsn, autocommit=True, application_name="shop")) as waiter,
+            closing(psycopg.connect(there.dsn, autocommit=True, application_name="billing")) as holder,
+        ):
+            waiter.execute("CREATE TABLE orders (id serial PRIMARY KEY, status text)")
+            for session in (waiter, holder) * 3:
+                session.execute("INSERT INTO orders (status) VALUES ('new')")
+                session.execute(update)
+            holder.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; TABLE orders")
+            waiter.execute(update)
+            with pytest.raises(psycopg.errors.SerializationFailure):
+                holder.execute(f"{update}; COMMIT")
+            holder.execute("ROLLBACK")
+            holder.execute("SELECT count(*), pg_sleep(2) FROM orders")
+            holder.execute("BEGIN")
+            holder.execute(update)
+            waiting = threads.submit(waiter.execute, update)
+
+            console = open_console(here.url)
+            console.visit("Activity")
+            blocked = f"shop in {here.region}.*{holder.info.backend_pid} billing in {there.region}.*idle in transaction"
+            expect(console.find("group", "Lock waits")).to_contain_text(re.compile(blocked, re.S))
+            slow = console.find("group", "Slowest statements").get_by_role("row").filter(has_text="pg_sleep")
+            expect(slow).to_contain_text(there.region)
+            expect(console.find("group", "Statements")).to_contain_text(re.compile(r"Waits for other.*s commit", re.S))
+            expect(console.find("group", "Conflicts")).to_contain_text(f'{{"id": 1}}1billing{there.region}shop')
+            console.inspect("activity-regions")
+            for name, card in (("statements", "Statements by cost"), ("end", "Jobs")):
+                console.find("region", card).evaluate("card => card.scrollIntoView()")
+                console.inspect(f"activity-regions-{name}")
+
+            console.click(f"End session {holder.info.backend_pid}")
+            console.click("End the session")
+            waiting.result()
+
+        make_leader(cluster, here)
+        cluster.kill(there.name)
+        console.shows(f'This page is incomplete: node "{there.name}" did not answer.')
+        console.find("heading", "Activity").scroll_into_view_if_needed()
+        console.inspect("activity-missing-node")
+        console.page.close()
 
 
 def test_history_and_undo(server: Server, console: Console) -> None:

@@ -15,7 +15,7 @@ import psycopg
 import pytest
 
 from frontend.services import statement_statistics
-from frontend.services.statement_statistics import LATEST_MAX, StatementStatistics
+from frontend.services.statement_statistics import StatementStatistics, StatementTimings
 from frontend.transaction.region_waits import CAUSES
 from tests.compat.test_pg_dump import run
 from tests.server import Server
@@ -33,8 +33,8 @@ def server() -> Iterator[Server]:
 def test_statements_that_differ_only_in_literals_share_an_entry(server: Server) -> None:
     with server.connect() as connection, server.connect() as observer:
         simple = psycopg.ClientCursor(connection)
-        simple.execute("select 'not counted'")
-        connection.execute("set pg_stat_statements.track = 'top'")
+        observer.execute("set pg_stat_statements.track = 'none'")
+        observer.execute("select pg_stat_statements_reset()")
         for number in (1, 2, 3):
             simple.execute(f"insert into t values ({number})")
             connection.execute("select id from t where id = %s", (number,), prepare=True)
@@ -58,7 +58,7 @@ def test_statements_that_differ_only_in_literals_share_an_entry(server: Server) 
 def test_prepared_statements_are_counted_exactly(server: Server) -> None:
     """This includes executions after a reset, and in a transaction whose COMMIT completes asynchronously."""
     with server.connect() as connection, server.connect() as observer:
-        connection.execute("set pg_stat_statements.track = 'top'")
+        observer.execute("set pg_stat_statements.track = 'none'")
         for count in (3, 2):
             observer.execute("select pg_stat_statements_reset()")
             for number in range(count):
@@ -74,6 +74,24 @@ def test_prepared_statements_are_counted_exactly(server: Server) -> None:
                 "update t set id = id where id = $1": 2 * count,
                 "COMMIT": count,
             }
+
+
+def test_each_statement_of_a_pipeline_gets_its_own_time_and_bytes(server: Server) -> None:
+    """The last statement takes the fast path while the timing of the one before is still open."""
+    with server.connect() as connection:
+        connection.execute("create table piped as select 1 as id; alter table piped add primary key (id)")
+        for _ in range(3):
+            with connection.pipeline():
+                connection.execute("select pg_sleep(0.02) as piped")
+                connection.execute("select id from piped where id = %s", (1,))
+        found = connection.execute(
+            "select query, calls, total_exec_time >= 60 or query !~ 'sleep', bytes_read > 0 from sys.statements"
+            " where query ^@ 'select' and query ~ 'piped' order by bytes_read"
+        )
+        assert found.fetchall() == [
+            ("select pg_sleep($1) as piped", 3, True, False),
+            ("select id from piped where id = $1", 3, True, True),
+        ]
 
 
 def test_unprivileged_roles_cannot_see_query_texts_reset_or_enable_tracking(server: Server) -> None:
@@ -110,14 +128,21 @@ def test_the_view_belongs_to_the_extension(server: Server) -> None:
         connection.execute("create extension pg_stat_statements")
 
 
+def add(statistics: StatementStatistics, sql: str, seconds: float) -> StatementTimings:
+    """Record one execution, as a session does."""
+    times = statistics.times(1, 2, sql)
+    times.latest.append(seconds)
+    return times
+
+
 def test_least_used_entries_are_evicted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(statement_statistics, "STATEMENTS_MAX", 100)
     monkeypatch.setattr(statement_statistics, "_EVICTION_COUNT", 5)
     statistics = StatementStatistics()
     for seconds in (0.001, 0.002, 0.006):
-        statistics.add(1, 2, "select a", seconds)
+        add(statistics, "select a", seconds)
     for number in range(1, 1000):
-        statistics.add(1, 2, f"select a{'b' * number}", 1)
+        add(statistics, f"select a{'b' * number}", 1)
     rows = list(statistics.rows())
     assert len(rows) <= 100
     (kept,) = (row for row in rows if row.text == "select a")
@@ -125,13 +150,45 @@ def test_least_used_entries_are_evicted(monkeypatch: pytest.MonkeyPatch) -> None
     assert kept.deviation_ms == pytest.approx(math.sqrt(14 / 3))
 
 
+def test_a_statement_that_was_slow_once_outlasts_a_flood_of_others(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(statement_statistics, "STATEMENTS_MAX", 100)
+    monkeypatch.setattr(statement_statistics, "_EVICTION_COUNT", 5)
+    statistics = StatementStatistics()
+    add(statistics, "select slow", 5)
+    for number in range(1000):
+        add(statistics, f"select a{number}", 0.001)
+    assert "select slow" in [row.text for row in statistics.rows()]
+
+
+@pytest.mark.parametrize(
+    ("sql", "shown"),
+    [
+        ("begin; update t1 set a = {0}; commit", "begin; update t1 set a = $1; commit"),
+        ("select \"2 é\", E'\\'{0}', 'it''s {0}'", 'select "2 é", $1, $2'),
+        ("do $$ begin perform f({0}, '{0}'); end $$", "do $$ begin perform f($1, $2); end $$"),
+        ("insert into t values " + "({0}, 'x'), " * 5000, "insert into t values ($1, $2), ($3, $4), "),
+        ("select a from t where id = $1 limit 1 /* trace {0} */", "select a from t where id = $1 limit 1"),
+    ],
+    ids=["several statements", "escapes", "dollar quotes", "long", "parameters and a comment"],
+)
+def test_texts_that_the_plan_cache_cannot_lift_lose_their_values_too(sql: str, shown: str) -> None:
+    statistics = StatementStatistics()
+    for number in (41, 42):
+        add(statistics, sql.format(number), 1)
+    (row,) = statistics.rows()
+    assert row.calls == 2
+    assert row.text.startswith(shown)
+
+
 def test_statistics_cover_all_executions() -> None:
     """The totals do not depend on how many timings are merged into them at a time."""
     draw = random.Random(7).expovariate
-    runs = [draw(1000) for _ in range(2 * LATEST_MAX + 50)]
+    runs = [draw(1000) for _ in range(2050)]
     statistics = StatementStatistics()
-    for seconds in runs:
-        statistics.add(1, 2, "select a", seconds)
+    for count, seconds in enumerate(runs):
+        add(statistics, "select a", seconds)
+        if count % 1000 == 0:
+            statistics.gather()
     (row,) = statistics.rows()
     assert (row.calls, row.min_ms, row.max_ms) == (len(runs), 1000 * min(runs), 1000 * max(runs))
     assert row.total_ms == pytest.approx(1000 * sum(runs))
@@ -140,8 +197,8 @@ def test_statistics_cover_all_executions() -> None:
 
 def test_no_secret_is_kept() -> None:
     statistics = StatementStatistics()
-    statistics.add(1, 2, "alter role app password 'sesame'", 1)
-    statistics.add(1, 2, "alter role app password $$sesame$$", 1)
+    add(statistics, "alter role app password 'sesame'", 1)
+    add(statistics, "alter role app password $$sesame$$", 1)
     assert not any("sesame" in row.text for row in statistics.rows())
 
 
@@ -149,7 +206,7 @@ def test_entry_without_executions_has_no_row() -> None:
     """A session looks up the entry of a prepared statement before the first execution, which may then fail."""
     statistics = StatementStatistics()
     pending = statistics.times(10, 5, "select a from t")
-    statistics.add(10, 5, "select b from t", 0.001)
+    add(statistics, "select b from t", 0.001)
     (row,) = statistics.rows()
     assert (row.calls, pending.calls) == (1, 0)
     statistics.reset(0, 0, row.number)
@@ -159,7 +216,7 @@ def test_entry_without_executions_has_no_row() -> None:
 
 def test_statistics_that_were_saved_with_fewer_causes_of_waits_get_all() -> None:
     old, new = StatementStatistics(), StatementStatistics()
-    old.add(10, 5, "select a from t", 0.001).region_seconds = (1.0, 2.0, 3.0)
+    add(old, "select a from t", 0.001).region_seconds = (1.0, 2.0, 3.0)
     new.merge(old.entries())
     (row,) = new.rows()
     assert row.region_waits_ms == (1000, 2000, 3000, *[0] * (len(CAUSES) - 3))

@@ -24,11 +24,11 @@ from frontend.evaluation.system_information import (
     LockRow,
     NameMappingRow,
     NodeActivity,
+    NodeStatements,
     PasswordUse,
     PreparedStatementRow,
     SettingRow,
     SlotRow,
-    StatementRow,
     TableActivity,
 )
 from frontend.session.commands.ddl import DDL_STATEMENTS, run_statement
@@ -322,7 +322,7 @@ class TestSession:
     def name_mappings(self) -> Iterable[NameMappingRow]:
         return []
 
-    def activity(self) -> list[NodeActivity]:
+    def activity(self, process_id: int = 0) -> list[NodeActivity]:
         return []
 
     def prepared_statements(self) -> Iterable[PreparedStatementRow]:
@@ -337,8 +337,11 @@ class TestSession:
     def lock_moves(self) -> dict[int, int]:
         return {}
 
-    def locks(self) -> Iterable[LockRow]:
+    def locks(self, process_id: int = 0) -> Iterable[LockRow]:
         return []
+
+    def own_wait(self) -> None:
+        return None
 
     def started_us(self) -> int:
         return 0
@@ -353,7 +356,7 @@ class TestSession:
     def jobs(self) -> Iterable[JobRow]:
         return []
 
-    def statements(self) -> Iterable[StatementRow]:
+    def statements(self) -> list[NodeStatements]:
         return []
 
     def reset_statements(self, role: int, database: int, number: int) -> None:

@@ -1,6 +1,6 @@
-// The Activity page: the sessions, lock waits, statements, conflicts and jobs, and the tables whose locks move.
+// The Activity page: the whole cluster's sessions, lock waits, statements, conflicts and jobs, and its lock moves.
 
-import { Badge, Card, Code, Dialog, Empty, Failure, Loaded, Notice, Page, Table } from "../components.js";
+import { Badge, Card, Dialog, Empty, Failure, Loaded, Notice, Page, Table } from "../components.js";
 import { bytes, count, duration, number, time } from "../format.js";
 import { useAction, usePolling, useSession } from "../hooks.js";
 import { isStrict } from "../server.js";
@@ -13,13 +13,36 @@ const TONES = {
   active: "good", completed: "good", processing: "accent", failed: "bad",
   "idle in transaction": "warning", "idle in transaction (aborted)": "bad",
 };
-const ENABLE_TRACKING = "ALTER ROLE ALL SET pg_stat_statements.track = 'top';";
+const COSTLIEST_COUNT = 50;
+const SLOWEST_COUNT = 10;
+const HOLDERS_SHOWN_MAX = 3;
+const NO_REGION = "local";
 
 const statement = ({ query }) => html`<code class="clipped" title=${query}>${query}</code>`;
 
-const STATEMENT_COLUMNS = [
+// A node that is not part of a cluster with regions has this region. Its page has no such columns.
+const hasRegions = (rows) => rows.some((row) => ![null, NO_REGION].includes(row.region ?? row.regions ?? null));
+const regions = (row) => row.regions?.split(" ").map((region) => html`<div>${region}</div>`);
+
+// Return the columns that say where each row is from. The node is shown only if the region does not imply it.
+function placeColumns(rows) {
+  const distinct = (name) => new Set(rows.map((row) => row[name])).size;
+  return [
+    ...(hasRegions(rows) ? [["Region", (row) => row.region]] : []),
+    ...(distinct("node") > distinct("region") ? [["Node", (row) => row.node]] : []),
+  ];
+}
+
+const slowestColumns = (rows) => [
   ["Statement", statement, "wide"],
   ["Role", (row) => row.role],
+  ["Longest", (row) => duration(row.max_ms), "number"],
+  ...placeColumns(rows),
+  ["Mean time", (row) => duration(row.mean_ms), "number"],
+  ["Calls", (row) => number(row.calls), "number"],
+];
+
+const COST_COLUMNS = [
   ["DPUs", (row) => number(row.total_dpu), "number"],
   ["Calls", (row) => number(row.calls), "number"],
   ["Total time", (row) => duration(row.total_ms), "number"],
@@ -36,24 +59,30 @@ const regionWaits = (row) => REGION_CAUSES
   .filter(([, ms]) => ms >= 1)
   .sort((first, second) => second[1] - first[1]);
 
-const REGION_COLUMN = [
+const WAITS_COLUMN = [
   "Waits for other regions",
-  (row) => regionWaits(row).map(([cause, ms]) => html`<div>${cause} ${duration(ms)}</div>`),
+  (row) => regionWaits(row).map(([cause, ms]) => html`<div>${duration(ms)} <span class="muted">${cause}</span></div>`),
 ];
 
-const statementColumns = (rows) =>
-  (rows.some((row) => regionWaits(row).length > 0) ? [...STATEMENT_COLUMNS, REGION_COLUMN] : STATEMENT_COLUMNS);
+const costliestColumns = (rows) => [
+  ["Statement", statement, "wide"],
+  ["Role", (row) => row.role],
+  ...(hasRegions(rows) ? [["Regions", regions]] : []),
+  ...COST_COLUMNS,
+  ...(rows.some((row) => regionWaits(row).length > 0) ? [WAITS_COLUMN] : []),
+];
 
 const MOVE_COLUMNS = [
   ["Table", (row) => row.relation, "wide"],
   ["Moves", (row) => number(row.moves), "number"],
 ];
 
-const CONFLICT_COLUMNS = [
+const conflictColumns = (rows) => [
   ["Table", (row) => row.relation],
   ["Key", (row) => (row.key ? html`<code>${row.key}</code>` : `${row.kind} conflict`), "wide"],
   ["Conflicts", (row) => number(row.count), "number"],
   ["Failed", (row) => row.failed],
+  ...(hasRegions(rows) ? [["Failed in", regions]] : []),
   ["Committed first", (row) => row.committed],
   ["Latest", (row) => time(row.at_ms)],
 ];
@@ -75,23 +104,14 @@ export function ActivityPage({ account }) {
   const conflicts = usePolling(() => session.rows(sql.CONFLICTS), [session], OTHER_POLL_MS);
   const jobs = usePolling(() => session.rows(sql.JOBS), [session], OTHER_POLL_MS);
   return html`
-    <${Page} title="Activity" subtitle="What this node is doing now, and what has cost the most.">
+    <${Page} title="Activity" subtitle="What the whole cluster is doing now, and what has cost the most.">
       ${privileges.data?.[0].sees_all === "f" && html`
         <${Notice}>
           The role ${account.role} sees the details of only its own work. Members of <code>pg_monitor</code> see all.
         <//>`}
+      <${MissingNodes} lists=${[sessions, statements, conflicts]} />
       <${Sessions} account=${account} session=${session} sessions=${sessions} />
-      <${Card} title="Statements by cost" note="The top 50 in sys.statements">
-        <${Loaded} from=${statements}>${(rows) => html`
-          <${Table} label="Statements" columns=${statementColumns(rows)} rows=${rows}>
-            <${Empty} title="No statements are recorded">
-              ${isStrict(account) ? "The profile dsql-strict records none. The Usage page shows cost by role." : html`
-                <p>A superuser can start recording, for sessions that begin afterward:</p>
-                <${Code}>${ENABLE_TRACKING}<//>`}
-            <//>
-          <//>`}
-        <//>
-      <//>
+      <${Statements} statements=${statements} />
       <${Failure} error=${moves.error} />
       ${moves.data?.length > 0 && html`
         <${Card} title="Lock moves" note="How often this region has waited for row locks that another one used last">
@@ -99,8 +119,8 @@ export function ActivityPage({ account }) {
         <//>`}
       <${Card} title="Conflicts" note="Transactions that lost to another commit, by table and key">
         <${Loaded} from=${conflicts}>${(rows) => html`
-          <${Table} label="Conflicts" columns=${CONFLICT_COLUMNS} rows=${rows}>
-            <${Empty} title="No conflicts">This role sees none since the node started.<//>
+          <${Table} label="Conflicts" columns=${conflictColumns(rows)} rows=${rows}>
+            <${Empty} title="No conflicts">This role sees none since the nodes started.<//>
           <//>`}
         <//>
       <//>
@@ -111,6 +131,65 @@ export function ActivityPage({ account }) {
           <//>`}
         <//>
       <//>
+    <//>`;
+}
+
+function MissingNodes({ lists }) {
+  const messages = new Set(lists.flatMap(({ data }) => data?.warnings ?? []).map(({ message }) => message));
+  return messages.size > 0 && html`
+    <${Notice} tone="warning"><strong>This page is incomplete:</strong> ${[...messages].join(", ")}.<//>`;
+}
+
+function Statements({ statements }) {
+  const all = statements.data ?? [];
+  const slowest = all.filter((row) => row.by_time <= SLOWEST_COUNT).sort((one, other) => one.by_time - other.by_time);
+  const costliest = all.filter((row) => row.by_cost <= COSTLIEST_COUNT);
+  return html`
+    ${slowest.length > 0 && html`
+      <${Card} title="Slowest statements" note="Each one's longest completed execution, and where it ran">
+        <${Table} label="Slowest statements" columns=${slowestColumns(slowest)} rows=${slowest} />
+      <//>`}
+    <${Card} title="Statements by cost" note="The top ${COSTLIEST_COUNT} in sys.statements, summed over all nodes">
+      <${Loaded} from=${statements}>${() => html`
+        <${Table} label="Statements" columns=${costliestColumns(costliest)} rows=${costliest}>
+          <${Empty} title="No statements are recorded">
+            Statements appear here when they complete, unless <code>pg_stat_statements.track</code> is none.
+          <//>
+        <//>`}
+      <//>
+    <//>`;
+}
+
+function LockWaits({ rows, waiting }) {
+  const byProcess = new Map(rows.map((row) => [row.pid, row]));
+  const isSpread = placeColumns(rows).length > 0;
+  const where = (row) => (hasRegions(rows) ? row.region : row.node);
+  const describe = (row) => html`
+    <div>
+      <strong>${row.pid}</strong> ${row.application || row.role}${isSpread && row.node && ` in ${where(row)}`}
+      ${row.state?.startsWith("idle") && html` <${Badge} tone=${TONES[row.state]}>${row.state}<//>`}
+    </div>
+    ${row.query === undefined ? html`<div class="muted">This session is not listed.</div>` : statement(row)}`;
+
+  // The sessions that wait for nothing themselves are the cause. The others are only ahead in the queue.
+  function blockers(row) {
+    const all = row.blockers.split(" ").map((pid) => byProcess.get(pid) ?? { pid });
+    const holders = all.filter((each) => !each.blockers);
+    const shown = (holders.length > 0 ? holders : all).slice(0, HOLDERS_SHOWN_MAX);
+    const othersCount = all.length - shown.length;
+    return html`
+      ${shown.map(describe)}
+      ${othersCount > 0 && html`<div class="muted">and ${count(othersCount, "other session")}</div>`}`;
+  }
+  const columns = [
+    ["Waiting session", describe, "half"],
+    ["Lock", (row) => ({ transactionid: "row", relation: row.relation ?? "table" })[row.locktype] ?? row.locktype],
+    ["For", (row) => duration(row.state_ms), "number"],
+    ["Blocked by, with its latest statement", blockers, "half"],
+  ];
+  return html`
+    <${Card} title="Lock waits" note="Who blocks whom">
+      <${Table} label="Lock waits" columns=${columns} rows=${waiting} keyOf=${(row) => row.pid} />
     <//>`;
 }
 
@@ -129,8 +208,10 @@ function Sessions({ account, session, sessions }) {
   const state = (row) => (row.blockers ? html`<${Badge} tone="bad">waiting for a lock<//>`
     : row.wait_event === "DpuBudget" ? html`<${Badge} tone="warning">over budget<//>`
     : html`<${Badge} tone=${TONES[row.state]}>${row.state ?? "hidden"}<//>`);
+  const rows = sessions.data ?? [];
   const columns = [
     ["Process", (row) => row.pid],
+    ...placeColumns(rows),
     ["Role", (row) => row.role],
     ["Application", (row) => row.application],
     ["State", state],
@@ -139,28 +220,15 @@ function Sessions({ account, session, sessions }) {
     ["Latest statement", statement, "wide"],
     ...(isStrict(account) ? [] : [["Actions", actions, "number"]]),
   ];
-  const rows = sessions.data ?? [];
   const waiting = rows.filter((row) => row.blockers);
-  const holderStatement = (row) => {
-    const holder = rows.find(({ pid }) => row.blockers.split(", ").includes(pid));
-    return holder ? statement(holder) : html`<span class="muted">Not listed here. Look in the other region.</span>`;
-  };
-  const waitColumns = [
-    ["Process", (row) => row.pid],
-    ["Waits for", (row) => row.blockers],
-    ["For", (row) => duration(row.state_ms), "number"],
-    ["Waiting statement", statement, "half"],
-    ["Latest statement of the holder", holderStatement, "half"],
-  ];
   const note = `${count(rows.length, "session")}, ${waiting.length || "none"} waiting for a lock`;
   return html`
     <${Failure} error=${error} />
-    ${waiting.length > 0 && html`
-      <${Card} title="Lock waits"><${Table} label="Lock waits" columns=${waitColumns} rows=${waiting} /><//>`}
+    ${waiting.length > 0 && html`<${LockWaits} rows=${rows} waiting=${waiting} />`}
     <${Card} title="Sessions" note=${sessions.data && note}>
       <${Loaded} from=${sessions}>${() => html`
         <${Table} label="Sessions" columns=${columns} rows=${rows} keyOf=${(row) => row.pid}>
-          <${Empty} title="No other sessions">Clients of this node appear here when they connect.<//>
+          <${Empty} title="No other sessions">Clients appear here when they connect.<//>
         <//>`}
       <//>
     <//>

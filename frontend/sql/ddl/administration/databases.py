@@ -182,7 +182,7 @@ def _require_tablespace(name: str) -> None:
 
 
 def _users(environment: DdlEnvironment, database: Database) -> tuple[list[int], int]:
-    """Return the process ids of the region's other sessions in the database, and how many further nodes use it."""
+    """Return the process ids of the other sessions in the database, and how many nodes use it but are silent."""
     context = environment.context
     nodes = context.system.activity()
     sessions = [session.process_id for node in nodes for session in node.sessions if session.database == database.oid]

@@ -354,7 +354,6 @@ def test_statement_statistics_and_usage_outlast_sleep(service: Service) -> None:
     cluster = service.create()
     with service.connect(cluster) as connection:
         connection.execute("CREATE EXTENSION pg_stat_statements")
-        connection.execute("SET pg_stat_statements.track = 'top'")
         connection.execute("SELECT 1 AS counted")
         connection.execute("SET pg_stat_statements.track = 'none'")
         before = connection.execute("TABLE pg_stat_statements").fetchall()
@@ -368,7 +367,7 @@ def test_statement_statistics_and_usage_outlast_sleep(service: Service) -> None:
     for kind in ("compute_dpu", "read_dpu", "write_dpu", "total_dpu"):
         assert row[kind] == pytest.approx(own["work"][0][kind], abs=1e-6)
     assert [row["stored_bytes"]] == [each["stored_bytes"] for each in own["storage"]]
-    assert service.query(cluster, "TABLE pg_stat_statements") == before
+    assert service.query(cluster, "SELECT * FROM pg_stat_statements WHERE query !~ 'sys.usage'") == before
 
 
 def test_local_commands_wake_a_cluster(service: Service, tmp_path: Path) -> None:

@@ -430,8 +430,8 @@ def test_statistics_views_count_all_processes(node: Server, settings: dict[str, 
             connection.execute("CREATE DATABASE counted")
         each = stack.enter_context(sessions(node, dbname="counted"))
         each[0].execute("CREATE EXTENSION pg_stat_statements; CREATE TABLE t (id int)")
+        each[0].execute("SELECT pg_stat_statements_reset()")  # The node is shared with other tests.
         for number, one in enumerate(each):
-            one.execute("SET pg_stat_statements.track = top")
             one.execute(f"INSERT INTO t VALUES ({number})".encode())
             one.execute("BEGIN; SELECT 1; ROLLBACK")
         calls = "SELECT array_agg(calls) FROM pg_stat_statements WHERE query LIKE 'INSERT%'"

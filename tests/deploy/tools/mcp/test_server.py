@@ -46,7 +46,9 @@ COMMAND = [sys.executable, "-m", "deploy.cli", "mcp"]
 
 @pytest.fixture(scope="module")
 def node() -> Iterator[Server]:
-    with Server() as server, server.connect() as connection:
+    """Start a node that records no statements, so that a test's workload is only that of its open sessions."""
+    with Server() as server, server.connect(options="-c pg_stat_statements.track=none") as connection:
+        connection.execute("ALTER ROLE ALL SET pg_stat_statements.track = none")
         connection.execute("CREATE TABLE item (id serial PRIMARY KEY, name text, kind varchar(9), made timestamptz)")
         connection.execute(
             "INSERT INTO item (name, kind, made) SELECT 'n' || n, 'k' || n % 50, now() - n * interval '1 h' "
@@ -188,7 +190,7 @@ def test_iam_login_and_the_rules_of_dsql_strict() -> None:
             assert agent.health()["profile"] == "dsql-strict"
             assert agent.describe()["relations"][0]["name"] == "public.a"
             assert not any(agent.review_schema().values())
-            assert agent.top_statements() == {"statements": []}
+            assert any(each["query"].startswith("INSERT INTO a") for each in agent.top_statements()["statements"])
             assert agent.history(own=True)["transactions"][0]["txid"] == txid
             assert agent.history(txid=txid, limit=1)["changes"][0]["operation"] == "insert"
             agent.undo(txid=txid, apply=True)
