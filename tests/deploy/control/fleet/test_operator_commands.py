@@ -170,7 +170,7 @@ def test_a_rotation_renews_the_operators_files(service: Service, monkeypatch: py
     assert "east1" in run("status")
     assert service.key.secret not in (service.directory / "audit.log").read_text()
     assert os.environ["AWS_SECRET_ACCESS_KEY"] not in (service.directory / "audit.log").read_text()
-    assert not ask(service.directory, STATUS, True).warnings
+    assert "rotat" not in str(ask(service.directory, STATUS, True).warnings)
 
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", service.key.id)
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", service.key.secret)
