@@ -152,7 +152,11 @@ def start_fleet(compose: Compose) -> str:
     compose.wait("h2", "h3")
 
     login = conninfo_to_dict(compose.podman("exec", *create).strip())
+
+    # On a slow machine, the first start of the members takes longer than the command waits for its connection.
+    until(lambda: not compose.podman.attempt("exec", *write[:-1], "SELECT").returncode)
     compose.podman("exec", *write)
+
     ports = [each["ports"][0].split(":")[1] for each in SERVICES.values()]
     places = {"host": ",".join(["127.0.0.1"] * len(ports)), "port": ",".join(ports), "sslmode": "require"}
     timeouts = {"connect_timeout": 10, "tcp_user_timeout": 5000, "keepalives_idle": 5, "keepalives_interval": 1}
