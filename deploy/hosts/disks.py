@@ -39,7 +39,6 @@ class Disk(msgspec.Struct, frozen=True, kw_only=True):
         unmounted: The entries of /etc/fstab that contain the directory, and are not mounted.
         write_error: Why root cannot write there, or "".
         names: Some of its entries.
-        foreign_owner: The user ID that owns the fleet's key, unless that is the service's user.
         former_directory: Another directory that the service has used, and that still has the fleet's key, or "".
     """
 
@@ -48,7 +47,6 @@ class Disk(msgspec.Struct, frozen=True, kw_only=True):
     unmounted: list[str] = []
     write_error: str = ""
     names: list[str] = []
-    foreign_owner: int | None = None
     former_directory: str = ""
 
 
@@ -95,6 +93,3 @@ def disk_problems(directory: str, disk: Disk, drop_in: str) -> Iterator[str]:
         inside = PurePosixPath(directory, "boreal")
         advice = "empty it" if directory == DIRECTORY else f"choose an empty data_directory, such as {inside}"
         yield f"{directory} has other files, such as {foreign[0]}; {advice}"
-    if disk.foreign_owner is not None:
-        repair = f"chown -R --from={disk.foreign_owner} boreal: {directory}"
-        yield f"the files in {directory} belong to user {disk.foreign_owner}; run `{repair}`"

@@ -86,7 +86,6 @@ def _disk(order: dict[str, Any]) -> dict[str, Any]:
         "unmounted": [place for place in listed if contains_data(place) and place not in mounted],
         "write_error": _write_error(_nearest_directory(data)),
         "names": sorted(os.listdir(data))[:1000] if os.path.isdir(data) else [],
-        "foreign_owner": _foreign_owner(os.path.join(data, order["key_name"])),
         "former_directory": former if has_moved else "",
     }
 
@@ -113,15 +112,6 @@ def _write_error(directory: str) -> str:
 
 def _execution_error(directory: str) -> str:
     return "its file system is mounted with noexec" if os.statvfs(directory).f_flag & os.ST_NOEXEC else ""
-
-
-def _foreign_owner(file: str) -> int | None:
-    """Return the ID of a file's owner, unless that is the service's user, or either does not exist."""
-    user_id = _output("id", "--user", "boreal")
-    if not (user_id and os.path.exists(file)):
-        return None
-    owner_id = os.stat(file).st_uid
-    return None if owner_id == int(user_id) else owner_id
 
 
 def check_connectivity(order: dict[str, Any]) -> dict[str, str]:

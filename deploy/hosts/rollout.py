@@ -556,7 +556,12 @@ def _is_up(status: HostStatus) -> bool:
 
 def _directory_script(directory: str) -> str:
     """Return a script that gives a data directory to the service's user, and makes it appear as `DIRECTORY`."""
-    script = f'{_SERVICE_USER}; mkdir -p {directory}; chown "$user:" {directory}; chmod u=rwx,go-rw {directory}'
+    # Files that root has copied, or a disk from another machine, have another owner. The accounts' users keep theirs.
+    script = f"""{_SERVICE_USER}
+mkdir -p {directory}; cd {directory}
+owner=$(stat --format=%u {FLEET_KEY_NAME} 2> /dev/null || id --user "$user")
+[ "$owner" = "$(id --user "$user")" ] || chown -R --from="$owner" "$user" .
+chown "$user:" .; chmod u=rwx,go-rw ."""
     return script if directory == DIRECTORY else f"{script}; systemctl start '{MOUNT_UNIT}'"
 
 

@@ -224,7 +224,9 @@ def test_the_first_host_is_wiped_and_a_backup_is_restored(operator: Operator) ->
 
 
 def test_a_broken_release_stops_at_the_first_host(operator: Operator) -> None:
-    broken = altered(operator.package, "broken", ("\nclass Node:", "\nraise OSError('broken')\nclass Node:"))
+    # The trial would find a release that also fails outside its service.
+    failure = "\nimport os\nif 'JOURNAL_STREAM' in os.environ: raise OSError('broken')"
+    broken = altered(operator.package, "broken", ("\nclass Node:", f"{failure}\nclass Node:"))
     before = operator.processes()
     assert "east1 was rolled back" in operator.hosts("upgrade", "--yes", "--package", broken, fails=True)
     assert operator.processes()[1:] == before[1:]

@@ -153,3 +153,16 @@ def test_a_host_without_its_disk_does_not_start(operator: Operator) -> None:
     n2.boot(operator.machines.base)
     n2.run("until systemctl is-active boreal-serve; do sleep 1; done; until boreal status; do sleep 1; done")
     assert SECRET in n2.run("boreal sql shop --plain -c 'TABLE t'")
+
+
+def test_the_data_moves_to_another_directory(operator: Operator) -> None:
+    n3, inventory = operator.machines.all[2], operator.kept / "fleet.toml"
+    inventory.write_text(inventory.read_text().replace("hosts.n3 = {", 'hosts.n3 = { data_directory = "/home/data",'))
+    assert f"n3: its data is in {DIRECTORY}" in operator.fleet("deploy", fails=True)
+
+    # The files also lose their owner, as they do on a disk from another machine.
+    key = n3.run(f"systemctl stop boreal-serve; cat {DIRECTORY}/host.key")
+    n3.run(f"mkdir /home/data; mv {DIRECTORY}/* /home/data; chown -R --from=boreal 4711 /home/data")
+    assert "join the fleet" not in operator.fleet("deploy")
+    assert n3.run(f"runuser -u boreal -- cat {DIRECTORY}/host.key") == key
+    assert SECRET in n3.run("boreal sql shop --plain -c 'TABLE t'")

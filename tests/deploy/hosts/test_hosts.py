@@ -67,7 +67,6 @@ BARE = Facts(
         ({"releases_error": "noexec"}, 0.0, True, "cannot install the package in /opt/boreal/releases: noexec"),
         ({"disk": Disk(write_error="Read-only file system")}, 0.0, True, "Read-only file system"),
         ({"disk": Disk(names=["lost+found", "photos"])}, 0.0, True, "has other files, such as photos"),
-        ({"disk": Disk(names=["fleet.key"], foreign_owner=7)}, 0.0, True, "chown -R --from=7 boreal:"),
         ({"disk": Disk(unmounted=["/var/lib"])}, 0.0, True, "not mounted at /var/lib; mount it"),
         ({"disk": Disk(former_directory="/mnt/a")}, 0.0, True, "its data is in /mnt/a"),
         ({"files": unit_files("/mnt/a/b", Disk(mount_point="/mnt/a"), "")}, 0.0, True, f"delete {DROP_IN_FILE}"),

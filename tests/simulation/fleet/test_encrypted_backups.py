@@ -11,7 +11,7 @@ from deploy.server.backup.encryption import new_key
 from tests.deploy.control.fleet.fleets import EAST
 from tests.deploy.control.fleet.test_encrypted_backups import has_plain
 from tests.simulation.fleet.launcher import simulated
-from tests.simulation.fleet.scenarios import Fleet, until
+from tests.simulation.fleet.scenarios import Fleet, boreal, until
 from tests.simulation.fleet.system.boreal import BUCKET_URL
 
 pytestmark = pytest.mark.slow
@@ -36,6 +36,7 @@ def test_rows_are_encrypted_once_there_is_a_key(has_key: bool) -> None:
 
 
 @simulated
-def test_a_fleet_without_backups_warns() -> None:
+def test_the_advice_for_a_new_fleet_without_backups() -> None:
     with Fleet(*[EAST] * 3) as fleet:
-        assert "the fleet has no backups" in str(fleet.status().warnings)
+        assert "warning: the fleet has no backups" in boreal("status", "--data", fleet.data(0))
+        assert "boreal cluster url shop --single-host" in boreal("cluster", "create", "shop", "--data", fleet.data(0))
