@@ -20,7 +20,7 @@ RUN apt-get update && apt-get install -y --no-install-recommends git make
 COPY . /source
 # Only the references of .git are copied. With these directories, git can name the commit for `boreal --version`.
 RUN mkdir -p /source/.git/objects /source/.git/refs
-RUN PIP_NO_CACHE_DIR=1 make -C /source install VENV=/opt/boreal EXTRAS=analytics,backup,vectors
+RUN PIP_NO_CACHE_DIR=1 make -C /source install VENV=/opt/boreal EXTRAS=server
 
 FROM base
 COPY --from=build /opt/boreal /opt/boreal

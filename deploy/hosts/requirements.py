@@ -1,6 +1,7 @@
 """The dependencies of a server's installation: a host package, the container, or that of `make install`.
 
     python -m deploy.hosts.requirements backup,mcp      print those with these extras, in pip's format
+    python -m deploy.hosts.requirements server          the same with all extras of a host package
 
 `make install` runs this before it has installed any dependency but `packaging`, so import nothing else.
 """
@@ -50,7 +51,8 @@ def server_requirements(extras: Collection[str]) -> set[str]:
 
 
 if __name__ == "__main__":
+    named = " ".join(sys.argv[1:]).replace(",", " ").split()
     try:
-        print(*sorted(server_requirements(" ".join(sys.argv[1:]).replace(",", " ").split())), sep="\n")
+        print(*sorted(server_requirements(server_extras() if named == ["server"] else named)), sep="\n")
     except ValueError as error:
         sys.exit(str(error))

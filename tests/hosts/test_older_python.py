@@ -29,6 +29,8 @@ def test_a_fleet_on_python_3_11_is_upgraded(tmp_path: Path) -> None:
     with checkout(RELEASE_0_2_0) as earlier:
         run(PYTHON, "-m", "venv", tmp_path / "venv")
         run(tmp_path / "venv/bin/pip", "install", "--no-compile", "-c", earlier / "deploy/constraints.txt", earlier)
+    # The hosts' network has no package index.
+    old_package = run(tmp_path / "venv/bin/boreal", "fleet", "package", tmp_path / "packages").strip()
     inventory = tmp_path / "fleet.toml"
     hosts = "".join(f'hosts.{name} = {{ address = "{each}", region = "north" }}\n' for name, each in ADDRESSES.items())
     inventory.write_text(f'domain = "example.com"\n{hosts}')
@@ -44,9 +46,8 @@ def test_a_fleet_on_python_3_11_is_upgraded(tmp_path: Path) -> None:
             return done.stdout
 
         machines.boot()
-        fleet("deploy", "--yes", is_earlier=True)
-        [old_package], new_package = (tmp_path / "fleet/packages").glob("*.tar.gz"), build(place / "packages")
-        first = machines.all[0]
+        fleet("deploy", "--yes", "--package", old_package, is_earlier=True)
+        first, new_package = machines.all[0], build(place / "packages")
         first.run("boreal cluster create shop; boreal sql shop -c 'CREATE TABLE t AS SELECT 4711 AS n'")
         assert {each.run(RUNNING).strip() for each in machines.all} == {str(PYTHON)}
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import platform
+import re
 import subprocess
 import sys
 import tomllib
@@ -119,6 +120,12 @@ def test_the_package_has_every_extra_that_is_not_for_clients() -> None:
     assert {Requirement(each).name for extra in features - {"mcp"} for each in extras[extra]} <= names
     assert {"faiss-cpu", "duckdb", "pyrage", "hvac", "psycopg"} <= names
     assert not {"locust", "pgcli", "pytest", "mcp", "boreal-db"} & names
+
+
+def test_the_container_has_the_dependencies_of_a_host_package() -> None:
+    [extras] = re.findall(r"EXTRAS=(\S+)", (package.SOURCE / "Containerfile").read_text())
+    command = [sys.executable, "-m", "deploy.hosts.requirements", extras]
+    assert subprocess.check_output(command, text=True, cwd=package.SOURCE).splitlines() == package._requirements()
 
 
 def test_a_package_with_python_needs_none_on_the_host() -> None:

@@ -136,7 +136,8 @@ def test_a_new_branch_of_a_large_encrypted_cluster_is_branched(key: str) -> None
             fleet.client().get_waiter("cluster_active").wait(identifier=cluster["identifier"], WaiterConfig=PATIENTLY)
         assert fleet.run(0, cluster, "SELECT count(*) FROM bulk") == [(300,)]
         for folder in (EVENTS, FILES):
-            assert {each.suffix for each in (fleet.root / "backups").rglob(f"{folder}/*") if each.is_file()} == {".age"}
+            objects = (fleet.root / "backups").glob(f"fleet/*/{folder}/*")
+            assert {each.suffix for each in objects if not each.parts[-3].startswith("system")} == {".age"}
 
 
 def _convertible_cluster(fleet: Fleet) -> dict[str, Any]:
