@@ -368,6 +368,7 @@ class Recoverer:
         placements = self._unreplicated()
         continued = [each for each in placements if each.survivor_position is not None]
         failures = await asyncio.gather(*map(self._start, continued))
+        await self._wait_for_system()
         restoring = [self._label(each.key) for each in placements if state.clusters[each.key].is_returning]
         return RecoveryResult(failures.count(""), [self._names.in_text(each) for each in failures if each], restoring)
 
@@ -459,6 +460,16 @@ class Recoverer:
                         break
                 await asyncio.sleep(0.2)
         return f"cluster {placement.key} does not run on host {node.host}: {reason}"
+
+    async def _wait_for_system(self) -> None:
+        """Wait until the new system cluster has the state, so that hosts can join. Raise Unavailable."""
+        deadline = machine.monotonic() + START_SECONDS_MAX
+        while True:
+            try:
+                return await self._control.refresh()
+            except Unavailable:
+                if machine.monotonic() > deadline:
+                    raise
 
     async def _serve_start(self, request: tuple[str, str]) -> bool:
         identifier, journal = request

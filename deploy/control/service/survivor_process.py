@@ -18,6 +18,9 @@ import msgspec
 
 from deploy.control import machine
 from deploy.control.service.clusters import Survey, SurveyOrder
+from deploy.server.backup.create import BackupWriter
+from deploy.server.backup.encryption import EncryptingTarget
+from deploy.server.backup.target import open_target
 from deploy.server.config import Config
 from deploy.server.confinement import enter_from_environment
 from deploy.server.data_directory import lock
@@ -47,10 +50,6 @@ def survey(order: SurveyOrder) -> Survey:
             survivor.complete_events(disk, settings)
 
     if order.backup:
-        from deploy.server.backup.create import BackupWriter
-        from deploy.server.backup.encryption import EncryptingTarget
-        from deploy.server.backup.target import open_target
-
         BackupWriter(EncryptingTarget(open_target(order.backup)), directory).advance_to(position)
     if read_wrapped_key(directory):
         remove_key(directory)

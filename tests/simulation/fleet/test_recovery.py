@@ -24,8 +24,10 @@ from deploy.control.fleet import conversion, fencing
 from deploy.control.fleet.commands import PLAN_RECOVERY, RECOVER
 from deploy.control.fleet.fencing import Fenced, Recovery
 from deploy.control.service.settings import ServiceSettings
+from deploy.server.backup import target
+from deploy.server.backup.encryption import new_key
 from deploy.tools.cli.main import main
-from journal.errors import BorealError
+from journal.errors import BorealError, CorruptData
 from journal.runtime import survivor
 from tests.simulation.fleet import checks, faults, scenarios
 from tests.simulation.fleet.clients import SCHEMA, Client, Ledger, open_shop, query, verify
@@ -57,7 +59,7 @@ class Disaster:
         self.fleet = deployed.simulated
         self.urls: dict[str, str] = {}
         self.lost: list[Host] = []
-        self._outage = contextlib.ExitStack()
+        self.outage = contextlib.ExitStack()
 
     def create(self, name: str, **members: object) -> str:
         """Create a cluster with one order, and return its identifier."""
@@ -75,7 +77,7 @@ class Disaster:
     def lose(self, hosts: Sequence[Host]) -> None:
         """Cut the power of some hosts, and wait until the others have noticed."""
         computers = self.fleet.computers(hosts)
-        self._outage.enter_context(faults.recorded("power failure", computers, computers, str(hosts)))
+        self.outage.enter_context(faults.recorded("power failure", computers, computers, str(hosts)))
         self.lost += hosts
         for host in hosts:
             host.is_enabled = False
@@ -111,7 +113,6 @@ class Disaster:
     @contextlib.contextmanager
     def unchanged_by(self, hosts: Sequence[Host]) -> Iterator[None]:
         """Check that some hosts end up fenced, and have neither written to the bucket nor lost a cluster's files."""
-        from deploy.server.backup import target
 
         def files() -> set[Path]:
             return {each for host in hosts for each in host.directory.glob("clusters/*/data/journal")}
@@ -217,9 +218,7 @@ def commit_until_the_end(disaster: Disaster, name: str, holder: str, cut_off: st
     """Commit order 1 with only two regions, and lose all but `holder` before that hears that the entry is committed."""
     fleet, writer = disaster.fleet, next(each for each in (EAST, OHIO) if each != holder)
     url = fleet.url(name, writer)
-    outage = contextlib.ExitStack()
-    outage.enter_context(faults.cut(faults.around_hosts(fleet, fleet.hosts_in(cut_off))))
-    disaster._outage.push(outage)
+    disaster.outage.enter_context(faults.cut(faults.around_hosts(fleet, fleet.hosts_in(cut_off))))
 
     def write() -> None:
         with psycopg.connect(url, autocommit=True) as connection:
@@ -251,7 +250,7 @@ def test_the_last_acknowledged_commit_survives_in_a_followers_log() -> None:
 @release
 @simulated
 def test_a_witness_adds_its_commits_to_the_backup() -> None:
-    disaster = Disaster(*REGIONS, backup_target=BUCKET_URL)
+    disaster = Disaster(*REGIONS, backup_target=BUCKET_URL, restore_public_key=new_key()[1])
     fleet = disaster.fleet
     disaster.create("shop")
     time.sleep(10)
@@ -458,8 +457,6 @@ def test_a_recovery_is_finished_after_a_crash(step: str) -> None:
 @release
 @simulated
 def test_a_survivor_that_loses_its_files_does_not_continue_empty() -> None:
-    from journal.errors import CorruptData
-
     disaster = Disaster(*REGIONS)
     fleet, last = disaster.fleet, disaster.fleet.hosts[0]
     shop = disaster.create("shop")
