@@ -78,6 +78,9 @@ nav:
       - docs/reference/backups.md
       - docs/reference/restore.md
       - docs/reference/recovery.md
+      - docs/reference/monitor.md
+      - docs/reference/console.md
+      - docs/reference/memory.md
       - docs/reference/troubleshoot.md
       - docs/reference/corruption.md
       - docs/reference/connections.md

@@ -413,7 +413,7 @@ class LimitSettings(msgspec.Struct, frozen=True):
         memory_bytes: Maximum memory of the node with its forked workers, at least 256 MiB. 0 means 80 % of the host's
             memory or of the control group's limit. Below 2 GiB, the defaults of `cache_bytes`,
             `forked_worker_bytes_max`, `temporary_bytes_max` and `transaction_memory_bytes` shrink in proportion. At the
-            limit, the largest statements and sessions fail with 53200 (see docs/guides/monitor.md). Each of the
+            limit, the largest statements and sessions fail with 53200 (see docs/reference/memory.md). Each of the
             `processes` has an equal share.
         cache_bytes: Memory for caching recently read file blocks, rows and columns, in each of the `processes`.
         analytics_bytes_max: Maximum memory for the columns and queries of the DuckDB process, which is started for the

@@ -70,7 +70,7 @@ def grants(kind: Kind[Body, Result]) -> Kind[Body, Result]:
 
 
 class HostStatus(msgspec.Struct):
-    """A host, as the majority sees it. docs/guides/monitor.md explains the states.
+    """A host, as the majority sees it. docs/reference/monitor.md explains the states.
 
     Attributes:
         scrub: By the identifier of each node that has files.

@@ -274,7 +274,7 @@ and counters start at 0 when the node starts. `deploy/server/monitoring/metrics.
 
 ## Hosts of `boreal serve`
 
-Their [API port](../guides/monitor.md#metrics-of-a-fleet) has these gauges too.
+Their [API port](monitor.md#metrics-of-a-fleet) has these gauges too.
 
 {_table(("metric", "meaning"), [(_code(name), text) for name, text in SERVICE_GAUGES.items()])}
 """
