@@ -11,6 +11,7 @@ import contextlib
 import json
 import os
 import re
+import socket
 import subprocess
 import sys
 import tarfile
@@ -19,6 +20,7 @@ import time
 from collections.abc import Iterator
 from itertools import permutations
 from pathlib import Path
+from typing import Any
 
 import psycopg
 import pytest
@@ -50,6 +52,7 @@ class Month:
         self.machines, self.home = machines, home
         self.by_name = {each.name: each for each in machines.all}
         self.writers: dict[str, Client] = {}
+        self.dns = {EAST: HOSTS["east1"], OHIO: HOSTS["ohio1"]}
         self.acknowledged: set[int] = set()
         self.unused = code_blocks(PAGE, "sh")
 
@@ -135,7 +138,7 @@ class Month:
 
 
 @pytest.fixture
-def month(tmp_path: Path) -> Iterator[Month]:
+def month(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Month]:
     directory = Path(tempfile.gettempdir()) / "boreal-test-month"
     directory.mkdir(exist_ok=True)
 
@@ -146,7 +149,13 @@ def month(tmp_path: Path) -> Iterator[Month]:
 
     with contextlib.closing(Machines(directory, ADDRESSES, SUDO_USER)) as machines:
         machines.boot()
-        made = Month(machines, tmp_path)
+        made, resolve = Month(machines, tmp_path), socket.getaddrinfo
+
+        def with_dns(host: str, *arguments: Any, **options: Any) -> Any:
+            found = [address for region, address in made.dns.items() if host.endswith(f".dsql.{region}.db.example.com")]
+            return resolve(found[0] if found else host, *arguments, **options)
+
+        monkeypatch.setattr(socket, "getaddrinfo", with_dns)
         with machines.entered(), bucket_for(Operator(machines, tmp_path)) as variables:
             (tmp_path / "service.env").write_text("".join(f"{name}={value}\n" for name, value in variables.items()))
             yield made
@@ -227,8 +236,8 @@ def replace_a_host(month: Month) -> None:
     month.edit_inventory(r"\Z", code_blocks(SECTIONS["Replace a host"], "toml")[0])
     with month.step("add a host, and drain another"):
         month.run(month.block("Replace a host"))
+        month.dns[EAST] = HOSTS["east2"]
         until(lambda: time.sleep(1) or re.search(r"east1 .*draining +0\b", month.run("boreal status", fails=None)))
-    month.hand_out_urls()
     with month.step("switch the drained host off"):
         month.by_name["east1"].power_off()
         month.edit_inventory(r"^east1 = .*\n", "")
