@@ -231,7 +231,7 @@ class HostAdmission:
         context.links.serve(CONFIRM, self._confirm)
         context.links.serve(FORCE_REMOVE, self.remove)
 
-    async def commit(self, changes: Changes) -> None:
+    async def commit(self, changes: Changes, api_under: str = "") -> None:
         """Commit a host's own changes like `Control.commit`. A drained host that they forget loses its admission."""
         hosts, own = self._state.hosts, self._links.name
         actions = {} if own in hosts or ("host", own) not in changes else {own: "AddHost"}
@@ -241,6 +241,8 @@ class HostAdmission:
         for name in [name for (table, name), new in changes.items() if table == "host" and new is None]:
             ending = removal(self._state, name) if hosts[name].is_draining else {}
             actions[name] = "RemoveHost" if ending else "ForgetHost"
+            if not hosts[name].is_draining:
+                changes = changes | origins.leak(self._state, name)
             if ending:
                 changes = (
                     changes | ending | origins.release(self._state, name) | reusable_tokens.release(self._state, name)
@@ -249,7 +251,8 @@ class HostAdmission:
         # A role that is written here gets this host as its origin, in the same transaction.
         keys = [new for (table, _), new in changes.items() if table == "key"]
         roles = [key.id for key in keys if key.trust and key.revoked_at is None]
-        changes = changes | {(ORIGINS.name, name): Origin.of(self._trust.key.certificate) for name in roles}
+        origin = replace(Origin.of(self._trust.key.certificate), api_under=api_under)
+        changes = changes | {(ORIGINS.name, name): origin for name in roles}
 
         # The audit log records only what has been committed.
         await self._control.commit(changes)
@@ -276,7 +279,7 @@ class HostAdmission:
                 reply = await self._serve_reusable(reader, request)
             elif (grant := self.tokens.take(request.secret)) is not None:
                 reader.introduced()
-                origin = Origin.of(grant.requester)
+                origin = replace(Origin.of(grant.requester), api_under=grant.fleet_key if grant.is_from_api else "")
                 try:
                     reply = await self._admit(request, lambda: origin if self.tokens.is_valid(grant) else None)
                 except EXPECTED as error:
@@ -369,7 +372,7 @@ class HostAdmission:
                 raise Unavailable(f"host {wanted} is running: stop it first, or cut it off from the network")
             if reason := obstacle(found):
                 raise Unavailable(f"{reason}: bring a host back first, or add --force to give that cluster up")
-            await self._control.commit(removal(state, found) | self._draining(found, True))
+            await self._control.commit(removal(state, found) | origins.leak(state, found) | self._draining(found, True))
             return found
 
         name = await self._control.transact(work)

@@ -21,7 +21,7 @@ from deploy.control.fleet.control import Control
 from deploy.control.fleet.fencing import require_not_fenced
 from deploy.control.fleet.host_labels import NAMES
 from deploy.control.fleet.identity import HOST_FILE_NAME, found, read_host
-from deploy.control.fleet.origins import ORIGINS
+from deploy.control.fleet.origins import LEAKS, ORIGINS
 from deploy.control.fleet.reusable_tokens import REUSABLE_TOKENS
 from deploy.control.fleet.state import ADMISSIONS, ROTATION_KEY, State
 from deploy.control.fleet.trust import JOIN_HINT, Admissions
@@ -42,6 +42,7 @@ _OF_ONE_FLEET = {
     "key",
     ADMISSIONS.name,
     ORIGINS.name,
+    LEAKS.name,
     ROTATION_KEY[0],
     NAMES.name,
     REUSABLE_TOKENS.name,

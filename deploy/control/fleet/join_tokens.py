@@ -53,6 +53,7 @@ class Grant(NamedTuple):
     requester: bytes
     fleet_key: str
     deadline: float
+    is_from_api: bool = False
 
 
 def token_id(secret: bytes) -> str:
@@ -111,7 +112,8 @@ class JoinTokens:
                 "a host without others cannot tell whether a token from before its restart has been revoked; create "
                 "another, or start the other hosts"
             )
-        return Origin(token.origin.host, token.origin.certificate, token_id(secret))
+        api_under = origins.current_key(self._state) if token.access_key else ""
+        return Origin(token.origin.host, token.origin.certificate, token_id(secret), api_under=api_under)
 
     async def warnings(self) -> list[str]:
         """Return a sentence if any host has a valid one-time token."""
@@ -128,7 +130,7 @@ class JoinTokens:
     async def _issue(self, channel: Channel | None, _: bool) -> str:
         secret, requester = machine.secret_hex(16), self._requester(channel)
         grant = Grant(requester, key_id(self._state.fleet_keys.current), machine.monotonic() + TOKEN_SECONDS)
-        self._grants[fingerprint(secret.encode())] = grant
+        self._grants[fingerprint(secret.encode())] = grant._replace(is_from_api=channel is None)
         if len(self._grants) > TOKENS_MAX:
             del self._grants[next(iter(self._grants))]
 

@@ -18,7 +18,7 @@ from deploy.control.fleet.registry import Registry
 from deploy.control.service.api import AwsService
 from deploy.control.service.client import READY_PATH
 from deploy.control.service.clusters import SYSTEM
-from deploy.control.service.model import ApiError, Operation, Shape
+from deploy.control.service.model import ApiError, Operation, Shape, invalid
 from deploy.control.service.operations import Caller, Response
 from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT, OPERATOR_ACTION
 
@@ -69,6 +69,9 @@ class OperatorApi:
         # The rotation may be meant to end this very key, which must not obtain a credential that outlasts it.
         if wanted.effect == "grants" and self._registry.is_exposed(key):
             raise ApiError("AccessDeniedException", f"access key {key.id} ends with the rotation that is in progress")
+
+        if wanted.effect == "grants" and request.host:  # The other host would take it for this host's own request.
+            raise invalid(f"{wanted.operation} cannot be forwarded to another host")
 
         if isinstance(request.body, OnBehalf):
             request.body.caller = key.id

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from deploy.control.fleet.host_keys import fingerprint, name_in
 from deploy.control.fleet.state import ADMISSIONS, Admission, Changes, State
+from deploy.control.service.fleet_keys import key_id
 from deploy.control.service.tables import Table
 
 
@@ -20,12 +21,14 @@ class Origin(msgspec.Struct, frozen=True):
 
     Attributes:
         token, is_revoked: The ID of the reusable token that a host has joined with, and whether that is revoked.
+        api_under: The ID of the fleet's key at the time, if the request came through the API, and otherwise "".
     """
 
     host: str
     certificate: str
     token: str = ""
     is_revoked: bool = False
+    api_under: str = ""
 
     @classmethod
     def of(cls, certificate: bytes) -> Origin:
@@ -35,6 +38,18 @@ class Origin(msgspec.Struct, frozen=True):
 
 ORIGINS = Table("origin", Origin)
 """By the name of a host, or the ID of a role's key. The operator's confirmation deletes a record."""
+LEAKS = Table("leak", str)
+"""A host that has left without a drain, by the ID of the fleet's key at the time. Its disk has the operators' keys."""
+
+
+def current_key(state: State) -> str:
+    """Return the value for `Origin.api_under`."""
+    return key_id(state.fleet_keys.current)
+
+
+def leak(state: State, host: str) -> Changes:
+    """Return the change that casts doubt on all that the operators' keys request until the next rotation."""
+    return {(LEAKS.name, current_key(state)): host}
 
 
 def doubted(state: State) -> dict[str, str]:
@@ -44,9 +59,13 @@ def doubted(state: State) -> dict[str, str]:
     certificates = {name: fingerprint(each.certificate) for name, each in in_use.items() if not each.removed_under}
 
     for name, origin in state.read(ORIGINS).items():
-        if not origin.is_revoked and certificates.get(origin.host, "") == origin.certificate:
+        is_sound = not origin.is_revoked and certificates.get(origin.host, "") == origin.certificate
+        leaked_by = state.read(LEAKS).get(origin.api_under) if origin.api_under == current_key(state) else None
+        if is_sound and leaked_by is None:
             continue
         gone = f"host {origin.host}, which is lost, is removed or has a new key"
+        if is_sound:
+            gone = f"the API, with a key that is also on the disk of host {leaked_by}"
         confirm = f"run `boreal fleet confirm {name}` if it is yours"
         if name in certificates:
             token = f"token {origin.token}, which is revoked" if origin.is_revoked else f"a token from {gone}"
@@ -61,7 +80,8 @@ def release(state: State, host: str) -> Changes:
     """Return the changes that confirm all that has come from a host, which is leaving in good order."""
     own = {name: origin for name, origin in state.read(ORIGINS).items() if origin.host == host}
     return {
-        (ORIGINS.name, name): replace(it, host="", certificate="") if it.token else None for name, it in own.items()
+        (ORIGINS.name, name): replace(it, host="", certificate="") if it.token or it.api_under else None
+        for name, it in own.items()
     }
 
 

@@ -6,6 +6,7 @@ plain HTTP here; `tests/deploy/control/fleet/test_operator_commands.py` has TLS 
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import re
@@ -15,6 +16,7 @@ from typing import Any
 
 import pytest
 
+from deploy.control.fleet.admission import join
 from deploy.control.fleet.commands import LIST_TOKENS, OPERATOR_REQUESTS, RESTART, STATUS, TOKEN
 from deploy.control.fleet.links import Unavailable
 from deploy.control.service.client import HostAddress, ServiceError, hosts_variables
@@ -69,10 +71,13 @@ def test_commands_use_a_host_that_works() -> None:
         assert fleet.services[0].key.id in str(entry["userIdentity"])
         assert token.rpartition("/")[2] not in (fleet.data(0) / "audit.log").read_text()
 
-        # A chosen host carries out a request, whichever way leads to the fleet.
-        for admin in (fleet_admin(None), fleet_admin(fleet.data(0))):
-            assert admin.ask(TOKEN, True, host=fleet.name(2)).startswith(fleet.host(2).computer.address)
-        assert len(fleet_admin(None).ask(LIST_TOKENS, True)[0]) == 3
+        # A chosen host carries out a request, unless that would hide which key has obtained access.
+        assert (
+            fleet_admin(fleet.data(0)).ask(TOKEN, True, host=fleet.name(2)).startswith(fleet.host(2).computer.address)
+        )
+        with pytest.raises(ServiceError, match="cannot be forwarded"):
+            fleet_admin(None).ask(TOKEN, True, host=fleet.name(2))
+        assert len(fleet_admin(None).ask(LIST_TOKENS, True, host=fleet.name(2))[0]) == 2
 
         # The first host is silent.
         with fleet.frozen(0):
@@ -190,6 +195,26 @@ def test_restarts_and_removals_that_the_fleet_cannot_bear_are_refused() -> None:
 
         # The dead host may go, because its clusters have a quorum without it.
         boreal("fleet", "remove", "west1")
+
+
+@simulated
+def test_what_a_lost_disks_key_has_added_prevents_a_rotation() -> None:
+    with deployed(*REGIONS, WEST) as fleet:
+        source(fleet)
+        role = "auth", "access-key", "create", "role/thief", "--issuer", "https://example.com", "--subject", "*"
+        key_id = json.loads(boreal(*role, "--json"))["id"]
+        newcomer = fleet.simulated.add_host(WEST)
+        vars(newcomer)["_join"] = lambda: asyncio.run(join(newcomer.settings, fleet_admin(None).ask(TOKEN, True)))
+        until(lambda: newcomer.is_serving)
+        fleet.settle()
+        assert "confirm" not in str(fleet.status().warnings)
+
+        fleet.kill(3)
+        until(lambda: f"host {fleet.name(3)} is silent" in fleet.status().problems)
+        boreal("fleet", "remove", fleet.name(3))
+        doubts = boreal("fleet", "rotate", "--data", fleet.data(0), status=1).splitlines()
+        for name in (key_id, newcomer.name):
+            assert any(f"confirm {name}`" in each and "the API, with a key" in each for each in doubts)
 
 
 def name_hosts(fleet: Fleet, *names: str) -> None:
