@@ -31,6 +31,7 @@ LINUX_ONLY = (
     "deploy/control/machine.py",
     "deploy/control/service/",
     "deploy/server/debug/collectors.py",
+    "deploy/server/debug/log_copy.py",
     "deploy/server/debug/stacks.py",
 )
 

@@ -159,26 +159,7 @@ class FleetHost:
         self._takeover = Takeover(context, orders)
         self._growth = Growth(context, self._repair)
         self._recoverer, self.fence = Recoverer(context), Fence(context)
-
-        # What the API and the backups need from the fleet.
-        self._judge = StatusJudge(context, self._repair)
-        self.monitor: Monitor = FleetMonitor(
-            context, maintenance, self._own_problems, self._judge.problems, self._differences
-        )
-        self._registry = Registry(context, self.monitor)
-        self.calls: Calls = self._registry
-        self.records: Records = self._registry
-        self.guard: Callable[[AwsService], AwsService] = self._registry.guard
-        self.operator = OperatorApi(context, self._registry)
-        Credentials(context, admission, self._publish_now)
-        ErasureRequests(context)
-        AccountRequests(context, self._registry, self.metering)
-        Diagnostics(context)
-        self.audit_replication: Replication = AuditReplicator(
-            AuditStore(settings.directory, settings.audit_bytes_max), links, tasks
-        )
-        self._state_backup = StateBackup(context, self._is_steward, self._registry.save)
-        self.backup_scope: BackupScope = self._state_backup
+        self._create_api_parts(context)
 
         # What arrives from clients and other hosts.
         proxy = self._proxy = Proxy(context, trust.contexts[1])
@@ -192,6 +173,31 @@ class FleetHost:
         self._publish_soon = tasks.repeat("publish this host's changes", self._publish, PUBLISH_SECONDS)
         self._nodes.on_new_directory = self._publish_soon
         control.on_rows.append(lambda _: self._connect())
+
+    def _create_api_parts(self, context: HostContext) -> None:
+        """Create what the API and the backups need from the fleet."""
+        settings = context.settings
+        self._judge = StatusJudge(context, self._repair)
+        self.monitor: Monitor = FleetMonitor(
+            context, self._maintenance, self._own_problems, self._judge.problems, self._differences
+        )
+        self._registry = Registry(context, self.monitor)
+        self.calls: Calls = self._registry
+        self.records: Records = self._registry
+        self.guard: Callable[[AwsService], AwsService] = self._registry.guard
+
+        # Most parts for the operator's requests only register their handlers.
+        self.operator = OperatorApi(context, self._registry)
+        Credentials(context, self._admission, self._publish_now)
+        ErasureRequests(context)
+        AccountRequests(context, self._registry, self.metering)
+        Diagnostics(context)
+
+        self.audit_replication: Replication = AuditReplicator(
+            AuditStore(settings.directory, settings.audit_bytes_max), context.links, context.tasks
+        )
+        self._state_backup = StateBackup(context, self._is_steward, self._registry.save)
+        self.backup_scope: BackupScope = self._state_backup
 
     def start(self, sockets: Sequence[machine.Socket]) -> None:
         """Start the supervisor and all background work, accept other hosts on `sockets`, and connect to them."""

@@ -230,18 +230,7 @@ async def serve_host(
         reload.set()
 
         await _serve_commands(settings, store, supervisor, fleet, closing)
-        audit = AuditLog(settings.directory, settings.audit_bytes_max, fleet.audit_replication)
-        stacks = Runner(settings, calls, fleet.records, fleet.tables, audit)
-        metrics = ServiceMetrics(
-            settings, store, supervisor, fleet.monitor, metering, lambda: router.certificates.expiry_times
-        )
-        services = list(
-            map(fleet.guard, [*_aws_services(stacks, fleet.backup_scope, metering), fleet.operator.service])
-        )
-        tls, routes = router.certificates.local, [*metrics.routes, *fleet.operator.routes]
-        api = await closing.enter_async_context(
-            serve_api(settings, calls, fleet.destinations, sockets.api, tls, routes, services, audit)
-        )
+        api, stacks = await _open_api(settings, store, supervisor, fleet, router, sockets.api, closing)
         tasks.append(spawn(_renew(settings, calls, reload, router, supervisor, api)))
         tasks += [spawn(maintenance.run(fleet.backup_scope, metering.backups)), spawn(stacks.run())]
 
@@ -275,6 +264,29 @@ async def _open_ports(
     )
     pg_port, api_port, fleet_port = (each[0].getsockname()[1] for each in sockets)
     return msgspec.structs.replace(settings, pg_port=pg_port, api_port=api_port, fleet_port=fleet_port), sockets
+
+
+async def _open_api(
+    settings: ServiceSettings,
+    store: ClusterStore,
+    supervisor: Supervisor,
+    fleet: FleetHost,
+    router: Router,
+    sockets: list[machine.Socket],
+    closing: contextlib.AsyncExitStack,
+) -> tuple[HttpConnections, Runner]:
+    """Serve the API port. Return its connections, and CloudFormation's runner, which the caller starts."""
+    audit = AuditLog(settings.directory, settings.audit_bytes_max, fleet.audit_replication)
+    stacks = Runner(settings, fleet.calls, fleet.records, fleet.tables, audit)
+    metrics = ServiceMetrics(
+        settings, store, supervisor, fleet.monitor, fleet.metering, lambda: router.certificates.expiry_times
+    )
+
+    unguarded = [*_aws_services(stacks, fleet.backup_scope, fleet.metering), fleet.operator.service]
+    services, routes = list(map(fleet.guard, unguarded)), [*metrics.routes, *fleet.operator.routes]
+    tls = router.certificates.local
+    serving = serve_api(settings, fleet.calls, fleet.destinations, sockets, tls, routes, services, audit)
+    return await closing.enter_async_context(serving), stacks
 
 
 async def _serve_commands(
