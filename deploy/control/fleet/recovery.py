@@ -30,15 +30,15 @@ from deploy.control.fleet.fencing import RECOVERIES, Recovery
 from deploy.control.fleet.identity import next_generation, restamped
 from deploy.control.fleet.links import Unavailable
 from deploy.control.fleet.placement import emptied, system_placement, with_node
-from deploy.control.fleet.state import ADMISSIONS, GENERATION_SHIFT, Changes, Host, Node, Placement
-from deploy.control.fleet.state_backup import LINEAGE, new_name, read_saved_state
+from deploy.control.fleet.state import ADMISSIONS, GENERATION_SHIFT, Admission, Changes, Host, Node, Placement
+from deploy.control.fleet.state_backup import LINEAGE, SavedState, new_name, read_saved_state
 from deploy.control.fleet.tasks import EXPECTED
 from deploy.control.service.audit import record_action
 from deploy.control.service.clusters import DATA_NAME, SYSTEM, Failure, Survey, SurveyOrder
 from deploy.control.service.isolation import command_environment
 from deploy.control.service.named_clusters import NAME_TAG
 from deploy.control.service.recovery_points import POINTS, RecoveryPoint
-from deploy.control.service.wake_file import HISTORY_NAME, is_unfit, read_wake_time
+from deploy.control.service.wake_file import HISTORY_NAME, is_unfit, read_position, read_wake_time
 from deploy.server.backup.listing import exact_time
 from journal.channel import Kind
 
@@ -52,6 +52,7 @@ TARGET_SECONDS_MAX = 15.0
 """How long the plan waits for an answer from the backup target, which may have been in a lost region."""
 STOPPED_SECONDS_MAX = 120.0
 """How long a member stays stopped after its survey, unless a host connects. This saves the recovery a second stop."""
+SURVEY_SECONDS_MAX = 600.0
 START_SECONDS_MAX = 600.0
 SURVEYS_MAX = 4
 STARTS_MAX = 8
@@ -187,14 +188,29 @@ class Recoverer:
     async def _read_saved_state(self) -> list[str]:
         """Adopt the state in the backup target if that is later. Return a note if it cannot be read."""
         address, state = self._settings.backup_target, self._state
+        refusal = ""
         try:
             if address:
                 saved = await self._in_thread(read_saved_state, address, state.fleet_keys.text())
-                if state.has_generation_of(saved.rows[-1].version):
+                if not (refusal := self._superseded_by(saved)) and state.has_generation_of(saved.rows[-1].version):
                     await self._control.adopt(saved.rows)
         except EXPECTED as error:
             return [f"the fleet's state in the backup target was not compared: {str(error) or 'no answer'}"]
+        if refusal:
+            advice = "use that fleet's hosts or, if they are lost too, `boreal fleet restore`"
+            raise Unavailable(f"according to {self._settings.backup_address}, {refusal}; {advice}")
         return []
+
+    def _superseded_by(self, saved: SavedState) -> str:
+        """Return how the fleet has gone on without this host, or "". A recovery here would make a second fleet."""
+        name, version = self._links.name, saved.rows[-1].version
+        if version <= self._state.version:
+            return ""
+        if not self._state.has_generation_of(version):
+            return "the fleet has already been restored or recovered elsewhere"
+        own = [row.body for row in saved.rows if row.key == f"{ADMISSIONS.name}/{name}" and row.body]
+        is_removed = any(msgspec.json.decode(body, type=Admission).removed_under for body in own)
+        return f"host {name} has been removed from the fleet" if is_removed else ""
 
     async def _in_thread[Result](self, work: Callable[..., Result], *arguments: object) -> Result:
         return await asyncio.wait_for(machine.in_thread(self._threads, work, *arguments), TARGET_SECONDS_MAX)
@@ -252,7 +268,11 @@ class Recoverer:
 
         # A later leader's entries have later timestamps than those that an earlier one could not commit.
         usable = [(node, survey) for node, survey in found if not survey.error]
-        usable.sort(key=lambda each: (each[1].commit_ts, each[1].position, each[0].state == "member"), reverse=True)
+        unread = [(node, survey) for node, survey in usable if survey.obstacle]  # their timestamps are unknown
+        usable.sort(
+            key=lambda it: (0 if unread else it[1].commit_ts, it[1].position, it[0].state == "member"), reverse=True
+        )
+        notes += [f"its member on host {node.host} cannot be read at present: {it.obstacle}" for node, it in unread]
         whole = [(node, survey) for node, survey in usable if node.runs_sql and placement.layout != "ranged"]
         needs_key = bool(self._settings.backup_encrypt_to)
 
@@ -264,15 +284,20 @@ class Recoverer:
             notes += [f"its backup was not compared: {archived.error}"] * bool(archived.error)
             description = f"continues from its member on host {node.host}, {_extent(end)}"
             return replace(plan, outcome="continued", node=node, end=end, description="; ".join([description, *notes]))
+
+        # The backup from before an earlier recovery or restore is of another timeline, so it is only the last resort.
+        if not address and (earlier := self._earlier_point(placement)) is not None:
+            (address, archived), usable = await self._read_end(earlier.address, earlier), []
+        notes += [f"its backup cannot be read at present: {archived.error}"] * bool(archived.error)
         if not address:
             return replace(plan, outcome="unavailable", description="; ".join([f"UNAVAILABLE: {LOST}", *notes]))
 
         # A witness or a member without tables cannot run the cluster, but may have commits that the backup lacks.
         plan = replace(plan, outcome="restored", backup=address, end=archived)
+        usable = [each for each in usable if each not in unread]
         if usable and usable[0][1].position > archived.position:
             plan = replace(plan, node=usable[0][0], end=usable[0][1])
         description = self._describe_restore(placement, plan)
-        notes += [f"its backup cannot be read at present: {archived.error}"] * bool(archived.error)
         notes += ["each new host needs `boreal fleet restore --keys-only` for that"] * needs_key
         return replace(plan, description="; ".join([description, *notes]))
 
@@ -288,11 +313,19 @@ class Recoverer:
         point = self._state.read(POINTS).get(placement.journal)
         return point if point is not None and point.is_growing else None
 
+    def _earlier_point(self, placement: Placement) -> RecoveryPoint | None:
+        """Return the backup of a cluster's previous journal, which stays open until the present one has its own."""
+        points = [it for it in self._state.read(POINTS).values() if it.key == placement.key and it.is_growing]
+        return next((each for each in points if each.identifier != placement.journal), None)
+
     async def _find_backup(self, placement: Placement) -> tuple[str, Survey]:
         """Return the address and the end of a cluster's backup. The address is empty if it has none that is usable."""
         point, own = self._growing_point(placement), self._settings.backup_address
         folder = placement.key if placement.is_single else f"fleet/{placement.journal}"
-        address = point.address if point is not None else own and f"{own}/{folder}"
+        return await self._read_end(point.address if point is not None else own and f"{own}/{folder}", point)
+
+    async def _read_end(self, address: str, point: RecoveryPoint | None) -> tuple[str, Survey]:
+        """Return the result of `_find_backup` for an address, and its record if it has one."""
         if not address or (point is not None and point.status == "EXPIRED"):
             return "", Survey()
         try:
@@ -331,19 +364,21 @@ class Recoverer:
             try:
                 async with (
                     self._surveying,
+                    asyncio.timeout(None if backup else SURVEY_SECONDS_MAX),
                     command_environment(store.isolation, directory, record.owner, backup, writes=True) as environment,
                 ):
                     line = msgspec.json.encode(order).decode() + "\n"
                     program = machine.Program("deploy.control.service.survivor_process", (), environment, line)
                     status, output = await machine.processes().run(program)
+            except TimeoutError:
+                survey = Survey(obstacle=f"reading it has taken more than {SURVEY_SECONDS_MAX:g} s")
+            else:
+                survey = _decode_survey(status, output)
             finally:
                 if not backup:  # After it has applied entries that may not be committed, it must not vote again.
                     self._tasks.spawn(self._revive(identifier))
 
-        # A failure of the process says nothing about the files, and must not make the plan give them up.
-        if status:
-            raise Unavailable(f"the process that reads {directory} has exited with status {status}; try again")
-        return msgspec.json.decode(output, type=Survey)
+        return replace(survey, position=read_position(directory) or 0) if survey.obstacle else survey
 
     async def _revive(self, identifier: str) -> None:
         """Let a surveyed member run again, because the operator may decline and the other hosts may return."""
@@ -385,8 +420,8 @@ class Recoverer:
         for each in plan.clusters:
             if each.outcome == "restored" and each.node is not None:
                 survey = await self._survey(state.placements[each.key], each.node, each.backup)
-                if survey.error:
-                    raise Unavailable(f"could not add the last commits of {each.label} to its backup: {survey.error}")
+                if reason := survey.error or survey.obstacle:
+                    raise Unavailable(f"could not add the last commits of {each.label} to its backup: {reason}")
 
         async def commit() -> None:
             require_current()
@@ -480,7 +515,19 @@ class Recoverer:
             return await is_ready(self._store.directory(identifier))
 
 
+def _decode_survey(status: int, output: bytes) -> Survey:
+    """Return the result of `survivor_process`. Its failure says nothing about the files, and stops no other cluster."""
+    if status:
+        return Survey(obstacle=f"the process that reads it has exited with status {status}")
+    try:
+        return msgspec.json.decode(output, type=Survey)
+    except msgspec.DecodeError as error:  # A tenant may have taken over the process.
+        return Survey(obstacle=f"the process that reads it has given an invalid answer: {error}")
+
+
 def _extent(end: Survey) -> str:
+    if end.obstacle:
+        return "with all that it has, once it can be read"
     if not end.position:
         return "EMPTY, because that has never had a commit"
     return f"up to position {end.position} of {exact_time(end.commit_ts)}"

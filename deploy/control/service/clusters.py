@@ -230,11 +230,17 @@ class SurveyOrder(msgspec.Struct, frozen=True):
 
 
 class Survey(msgspec.Struct, frozen=True):
-    """The position and the timestamp (µs) of the last commit of a member or a backup, or why they are unknown."""
+    """The position and the timestamp (µs) of the last commit of a member or a backup, or why they are unknown.
+
+    Attributes:
+        obstacle: Why a member's files cannot be read at present, although they may be sound. The position is then that
+            of its last clean stop, or 0.
+    """
 
     position: Annotated[int, msgspec.Meta(ge=0, le=1 << 62)] = 0
     commit_ts: Annotated[int, msgspec.Meta(ge=0, le=1 << 57)] = 0
     error: str = ""
+    obstacle: str = ""
 
 
 class Receipt(msgspec.Struct, frozen=True):

@@ -6,6 +6,7 @@ reads a `SurveyOrder` from standard input, and prints a `Survey`.
 
 from __future__ import annotations
 
+import errno
 import io
 import os
 import sys
@@ -26,9 +27,12 @@ from deploy.server.confinement import enter_from_environment
 from deploy.server.data_directory import lock
 from deploy.server.keys.directory import unlock_for_command
 from deploy.server.keys.fscrypt import read_wrapped_key, remove_key
+from deploy.server.keys.kms import KeyInaccessible
 from deploy.server.node.recovery import open_member
 from journal.errors import BorealError
 from journal.runtime import survivor
+
+_SHORTAGES = (errno.ENOSPC, errno.EDQUOT, errno.EMFILE, errno.ENFILE, errno.ENOMEM)
 
 
 def survey(order: SurveyOrder) -> Survey:
@@ -61,7 +65,8 @@ def main(arguments: Sequence[str], input: TextIO, output: TextIO) -> int:
     try:
         result = survey(msgspec.json.decode(input.readline(), type=SurveyOrder))
     except (BorealError, OSError) as error:
-        result = Survey(error=str(error) or repr(error))
+        may_pass = isinstance(error, KeyInaccessible) or getattr(error, "errno", None) in _SHORTAGES
+        result = Survey(obstacle=str(error)) if may_pass else Survey(error=str(error) or repr(error))
     output.write(msgspec.json.encode(result).decode())
     return 0
 

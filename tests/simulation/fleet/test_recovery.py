@@ -7,6 +7,7 @@ was acknowledged within a round trip of the loss, because the survivor is then t
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import hashlib
 import shutil
@@ -19,10 +20,14 @@ from typing import Any
 import psycopg
 import pytest
 from click.testing import CliRunner
+from msgspec.structs import replace
 
-from deploy.control.fleet import conversion, fencing
+from deploy.control.fleet import conversion, fencing, restoration
 from deploy.control.fleet.commands import PLAN_RECOVERY, RECOVER
 from deploy.control.fleet.fencing import Fenced, Recovery
+from deploy.control.fleet.server import prepare_directory
+from deploy.control.fleet.state_backup import read_saved_state
+from deploy.control.service.recovery_points import POINTS
 from deploy.control.service.settings import ServiceSettings
 from deploy.server.backup import target
 from deploy.server.backup.encryption import new_key
@@ -45,6 +50,7 @@ pytestmark = pytest.mark.timeout(900)
 release = pytest.mark.release
 
 IN_FLIGHT_SECONDS = max(WAN_SECONDS)
+RECOVER_COMMAND = partial(CliRunner().invoke, main, ["fleet", "recover", "--yes"])
 
 
 class Disaster:
@@ -440,7 +446,7 @@ def test_a_recovery_is_finished_after_a_crash(step: str) -> None:
 
     if name := {"survey": "survey", "conversion": "complete_events", "converted": "found_cluster"}.get(step):
         vars(survivor)[name] = pausing(vars(survivor)[name])
-    command = Process(fleet.operator, "recover", partial(CliRunner().invoke, main, ["fleet", "recover", "--yes"]))
+    command = Process(fleet.operator, "recover", RECOVER_COMMAND)
     while not (reached or (step == "commit" and fleet.placement(identifiers[0]).is_recovered)):
         time.sleep(0.001)
     command.kill()
@@ -521,3 +527,108 @@ def test_a_cluster_with_storage_nodes_is_recovered(layout: str) -> None:
     verify(ledger, client.url, kept, fleet.offices[OHIO])
     disaster.replace_lost()
     assert disaster.run("shop", "SELECT count(*) FROM bulk WHERE repeat = repeat(md5(g::text), 32)") == [(row_count,)]
+
+
+@release
+@pytest.mark.parametrize("backup_target", ["", BUCKET_URL])
+@simulated
+def test_a_survivor_whose_kms_is_down_is_not_given_up(backup_target: str) -> None:
+    disaster = Disaster(*REGIONS, kms_key=KMS_KEY, backup_target=backup_target)
+    fleet, [last] = disaster.fleet, disaster.fleet.hosts_in(OHIO)
+    disaster.create("shop")
+    time.sleep(10)
+    commit_until_the_end(disaster, "shop", OHIO, WEST)
+    with faults.without_kms(last):
+        output = boreal("fleet", "recover", "--yes", status=1)
+    assert "continues from its member" in line_of(output, "shop")
+    assert "EMPTY" not in output
+
+    until(lambda: "1 continued" in run_on(fleet.operator, RECOVER_COMMAND, 200).output)
+    assert disaster.run("shop", "SELECT id FROM orders ORDER BY 1") == [(0,), (1,)]
+
+
+@release
+@simulated
+def test_a_survey_that_crashes_does_not_hold_up_the_fleet() -> None:
+    disaster = Disaster(*REGIONS)
+    broken, _ = disaster.create("broken"), disaster.create("shop")
+    disaster.keep_only(EAST)
+    original = survivor.survey
+
+    def crash(disk: Any, settings: Any) -> tuple[int, int]:
+        if broken in settings.directory:
+            raise MemoryError
+        return original(disk, settings)
+
+    vars(survivor)["survey"] = crash
+    checks.expected[disaster.fleet.hosts[0].computer] = (MemoryError,)
+    output = boreal("fleet", "recover", "--yes", status=1)
+    assert "1 continued cluster(s) serve" in output
+    assert "cannot be read at present" in line_of(output, "broken")
+    assert disaster.run("shop", "SELECT id FROM orders") == [(0,)]
+
+
+@release
+@simulated
+def test_a_second_recovery_finds_the_backup_from_before_the_first() -> None:
+    disaster = Disaster(*REGIONS, backup_target=BUCKET_URL, backup_seconds=60)
+    fleet, [last] = disaster.fleet, disaster.fleet.hosts_in(OHIO)
+    shop = disaster.create("shop")
+    until(lambda: shop in fleet.state.read(POINTS))
+    disaster.keep_only(OHIO)
+
+    # The steward never reaches the bucket again, so the new journal gets no backup.
+    with faults.without_bucket(last):
+        disaster.recover()
+        witness, other = fleet.add_host(WEST), fleet.add_host(EAST)
+        until(lambda: all(len(each.voters) == 3 for each in fleet.state.placements.values()))
+        disaster.lose([last, other])
+
+    words = ["fleet", "recover", "--yes", "--data", str(witness.directory)]  # dsql.env lists only lost hosts
+    output = run_on(witness.computer, partial(CliRunner().invoke, main, words), 200).output
+    assert "from its backup" in line_of(output, "shop"), output
+    fleet.add_host(OHIO)
+    until(lambda: fleet.state.clusters[shop].status == "ACTIVE")
+    assert query(fleet.operator, fleet.url("shop", OHIO), "SELECT id FROM orders") == [(0,)]
+
+
+@release
+@simulated
+def test_a_host_that_the_fleet_has_removed_cannot_continue_it() -> None:
+    disaster = Disaster(*REGIONS, WEST, backup_target=BUCKET_URL)
+    fleet, old = disaster.fleet, disaster.fleet.hosts[2]
+    disaster.create("shop")
+    others = fleet.computers([each for each in fleet.hosts if each is not old])
+    with faults.cut(faults.Path("around the old host", faults._links([old.computer], others), [], [])):
+        time.sleep(10)
+        boreal("fleet", "remove", old.name)
+        time.sleep(5)
+        assert "has been removed" in boreal("fleet", "recover", "--yes", "--data", old.directory, status=1)
+
+
+@release
+@simulated
+def test_a_fleet_that_was_restored_elsewhere_is_not_continued_too() -> None:
+    disaster = Disaster(*REGIONS, backup_target=BUCKET_URL)
+    fleet, [last] = disaster.fleet, disaster.fleet.hosts_in(OHIO)
+    disaster.create("shop")
+    time.sleep(5)
+    with faults.powered_off(last):
+        disaster.keep_only(OHIO)
+        settings = replace(fleet.hosts[0].settings, data_directory=str(scratch[0] / "restored"))
+        key = last.settings.fleet_key_file.read_text()
+
+        async def restore() -> None:
+            prepare_directory(settings)
+            await restoration.restore(settings, BUCKET_URL, read_saved_state(BUCKET_URL, key), trace)
+
+        run_on(fleet.operator, lambda: asyncio.run(restore()))
+        restored = fleet.hosts[0]
+        shutil.rmtree(restored.directory)
+        settings.directory.rename(restored.directory)
+        hosts = faults._links([last.computer], [restored.computer])
+        disaster.outage.enter_context(faults.cut(faults.Path("between the two fleets", hosts, [], [])))
+        disaster.bring_back([restored])
+        time.sleep(20)
+    until(lambda: last.is_serving)
+    assert "elsewhere" in boreal("fleet", "recover", "--yes", "--data", last.directory, status=1)
