@@ -8,6 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+from msgspec.structs import replace
+
 from deploy.control.fleet.commands import FleetStatus
 from deploy.control.fleet.state import Node, Placement
 
@@ -45,6 +47,12 @@ def absence_obstacle(status: FleetStatus, host_id: str, *, is_final: bool = Fals
             because = f", because {causes}" if causes else ""
             return f"without {hosts[host_id].shown_name}, cluster {cluster} would {loss}{because}"
     return ""
+
+
+def with_stopping(status: FleetStatus, host_ids: Collection[str]) -> FleetStatus:
+    """Return a status as it is once these hosts have begun to stop."""
+    hosts = [replace(each, state="stopping") if each.host.name in host_ids else each for each in status.hosts]
+    return replace(status, hosts=hosts, problems=status.problems + [f"host {name} is stopping" for name in host_ids])
 
 
 def _loss(placement: Placement, absent_hosts: set[str], is_exposed: bool, host_id: str) -> str:

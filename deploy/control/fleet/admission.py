@@ -231,8 +231,12 @@ class HostAdmission:
         context.links.serve(CONFIRM, self._confirm)
         context.links.serve(FORCE_REMOVE, self.remove)
 
-    async def commit(self, changes: Changes, api_under: str = "") -> None:
-        """Commit a host's own changes like `Control.commit`. A drained host that they forget loses its admission."""
+    async def commit(self, changes: Changes, access_key: str = "") -> None:
+        """Commit a host's own changes like `Control.commit`. A drained host that they forget loses its admission.
+
+        Args:
+            access_key: The ID of the operator's key that has asked for them through the API, if any.
+        """
         hosts, own = self._state.hosts, self._links.name
         actions = {} if own in hosts or ("host", own) not in changes else {own: "AddHost"}
 
@@ -251,8 +255,12 @@ class HostAdmission:
         # A role that is written here gets this host as its origin, in the same transaction.
         keys = [new for (table, _), new in changes.items() if table == "key"]
         roles = [key.id for key in keys if key.trust and key.revoked_at is None]
-        origin = replace(Origin.of(self._trust.key.certificate), api_under=api_under)
+        origin = origins.through_api(self._state, Origin.of(self._trust.key.certificate), access_key)
         changes = changes | {(ORIGINS.name, name): origin for name in roles}
+
+        # An operator's key ends with the next rotation, but could obtain hosts and roles until then.
+        operators = [key.id for key in keys if key.is_operator and access_key]
+        changes = changes | {(ORIGINS.name, name): Origin("", "", access_key=access_key) for name in operators}
 
         # The audit log records only what has been committed.
         await self._control.commit(changes)
@@ -279,7 +287,7 @@ class HostAdmission:
                 reply = await self._serve_reusable(reader, request)
             elif (grant := self.tokens.take(request.secret)) is not None:
                 reader.introduced()
-                origin = replace(Origin.of(grant.requester), api_under=grant.fleet_key if grant.is_from_api else "")
+                origin = origins.through_api(self._state, Origin.of(grant.requester), grant.access_key)
                 try:
                     reply = await self._admit(request, lambda: origin if self.tokens.is_valid(grant) else None)
                 except EXPECTED as error:

@@ -229,7 +229,7 @@ RESTART = changes(Kind[bool, bool]("restart"))
 """Restarts the service of the host that carries it out, unless there is an `absence_obstacle`."""
 DRAIN = changes(Kind[tuple[str, bool], bool]("drain"))
 """Starts or stops moving all nodes off the host that the operator names."""
-TOKEN = grants(Kind[bool, str]("token"))
+TOKEN = grants(Kind[OnBehalf, str]("token"))
 REUSABLE_TOKEN = grants(Kind[OnBehalf, str]("reusable token"))
 LIST_TOKENS = reads(Kind[bool, tuple[list[JoinToken], list[str]]]("list tokens"))
 """Returns the valid tokens of the fleet, and the hosts that have not reported theirs."""

@@ -21,7 +21,6 @@ from deploy.control.fleet.commands import (
 )
 from deploy.control.fleet.context import HostContext
 from deploy.control.fleet.links import Unavailable
-from deploy.control.fleet.origins import current_key
 from deploy.control.fleet.rotation import lasting_key
 from deploy.control.fleet.state import Host
 from deploy.control.service.audit import record_key_action
@@ -69,7 +68,7 @@ class Credentials:
                 lasting_key(self._state, request.caller)
             if sum(each.revoked_at is None for each in self._state.keys.values()) >= KEYS_MAX:
                 raise Unavailable(f"there are already {KEYS_MAX} access keys; revoke one first")
-            await self._admission.commit({("key", key.id): key}, current_key(self._state) if request.caller else "")
+            await self._admission.commit({("key", key.id): key}, request.caller)
 
         await self._control.transact(work)
         await asyncio.to_thread(record_key_action, self._settings.directory, "CreateAccessKey", key)

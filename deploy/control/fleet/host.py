@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from deploy.control import machine
 from deploy.control.fleet import first_host, moves, ranged_clones, restoration
-from deploy.control.fleet.absence import absence_obstacle
+from deploy.control.fleet.absence import absence_obstacle, with_stopping
 from deploy.control.fleet.account_requests import AccountRequests
 from deploy.control.fleet.admission import HostAdmission, JoinError
 from deploy.control.fleet.audit_replication import AuditReplicator
@@ -68,6 +68,7 @@ from deploy.control.service.tables import Tables
 from deploy.server.config import ConfigError
 from deploy.server.data.disk_space import default_reserve_bytes
 from deploy.server.sandbox.faults import Faults, FaultyNetwork, SkewedClock
+from journal.channel import SILENT_SECONDS
 from journal.environment import Network, WallClock
 from journal.errors import HistoryDiffers
 
@@ -105,6 +106,7 @@ class FleetHost:
     ) -> None:
         self.on_certificates: Callable[[], None] = lambda: None
         self.restart_wanted = asyncio.Event()
+        self._is_leaving = False
         self._certified: object = None
         self._host_count = host_count
         self._started_at = machine.monotonic()
@@ -290,6 +292,7 @@ class FleetHost:
 
     async def leave(self) -> None:
         """Tell the other hosts to send no more clients, and wait for their standbys to take this host's votes."""
+        self._is_leaving = True
         self._links.announce(is_stopping=True)
         await asyncio.gather(self._takeover.wait_for_standbys(), self.audit_replication.spread())
 
@@ -367,11 +370,38 @@ class FleetHost:
             raise Unavailable(obstacle)
 
         # The others must know immediately, so that none of them accepts a restart that counts on this host.
+        if self._links.present[self._own.name].is_stopping:
+            raise Unavailable(f"host {self._own.name} is already stopping")
         self._links.announce(is_stopping=True)
+        try:
+            await self._confirm_restart(status)
+        except BaseException:
+            self._links.announce(is_stopping=self._is_leaving)
+            raise
         logger.info("restarting at the operator's request")
-        await asyncio.to_thread(record_action, self._settings.directory, "RestartHost", {"host": self._shown_name})
-        self.restart_wanted.set()
+        try:
+            await asyncio.to_thread(record_action, self._settings.directory, "RestartHost", {"host": self._shown_name})
+        finally:  # A host that has announced its stop takes no clients, even if its caller has gone.
+            self.restart_wanted.set()
         return True
+
+    async def _confirm_restart(self, status: FleetStatus) -> None:
+        """Raise Unavailable if another host has begun to stop at the same time, and the fleet cannot spare both."""
+        links = self._links
+
+        # A host that has decided before it heard of this one has said so before it answers any request.
+        async def is_staying(name: str) -> bool:
+            try:
+                await asyncio.wait_for(links.call(name, DIFFERENCES, True), SILENT_SECONDS)
+            except Unavailable, TimeoutError:
+                return False
+            return links.is_up(name)
+
+        others = [name for name in links.present if name != links.name]
+        answers = await asyncio.gather(*map(is_staying, others))
+        stopping = [name for name, stays in zip(others, answers, strict=True) if not stays]
+        if obstacle := absence_obstacle(with_stopping(status, stopping), links.name):
+            raise Unavailable(obstacle)
 
     @property
     def _shown_name(self) -> str:

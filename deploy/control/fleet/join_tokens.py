@@ -2,7 +2,7 @@
 
 A one-time token is ADDRESS:PORT/FINGERPRINT/SECRET. The joining host checks the fingerprint of the certificate at that
 address before it sends the secret. Only the memory of the issuing host has the secret's hash, so no disk or backup
-reveals it or brings it back. It ends with the key of the host that has requested it, and with the fleet's key.
+reveals it or brings it back. It ends with each key that has requested it, and with the fleet's key.
 """
 
 from __future__ import annotations
@@ -10,6 +10,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from typing import NamedTuple
+
+from msgspec.structs import replace
 
 from deploy.control import machine
 from deploy.control.fleet import origins
@@ -48,12 +50,13 @@ class Grant(NamedTuple):
 
     Attributes:
         deadline: In monotonic seconds.
+        access_key: The ID of the operator's key that has requested it through the API, or "".
     """
 
     requester: bytes
     fleet_key: str
     deadline: float
-    is_from_api: bool = False
+    access_key: str
 
 
 def token_id(secret: bytes) -> str:
@@ -88,6 +91,11 @@ class JoinTokens:
 
     def is_valid(self, grant: Grant) -> bool:
         """Check a grant against this host's copy of the state."""
+        # A key that has just been created in this host's file has yet to reach the state.
+        key, rotation = self._state.keys.get(grant.access_key), self._state.rotation
+        ending = rotation.access_keys if rotation is not None else ()
+        if key is not None and (key.revoked_at is not None or key.id in ending):
+            return False
         return (
             grant.deadline > machine.monotonic()
             and grant.fleet_key == key_id(self._state.fleet_keys.current)
@@ -112,8 +120,7 @@ class JoinTokens:
                 "a host without others cannot tell whether a token from before its restart has been revoked; create "
                 "another, or start the other hosts"
             )
-        api_under = origins.current_key(self._state) if token.access_key else ""
-        return Origin(token.origin.host, token.origin.certificate, token_id(secret), api_under=api_under)
+        return origins.through_api(self._state, replace(token.origin, token=token_id(secret)), token.access_key)
 
     async def warnings(self) -> list[str]:
         """Return a sentence if any host has a valid one-time token."""
@@ -127,10 +134,11 @@ class JoinTokens:
             raise Unavailable("no other host can reach this one: restart it with `boreal serve --fleet-host ADDRESS`")
         return peer_certificate(channel.writer) if channel else self._trust.certificates[self._links.name]
 
-    async def _issue(self, channel: Channel | None, _: bool) -> str:
+    async def _issue(self, channel: Channel | None, request: OnBehalf) -> str:
         secret, requester = machine.secret_hex(16), self._requester(channel)
-        grant = Grant(requester, key_id(self._state.fleet_keys.current), machine.monotonic() + TOKEN_SECONDS)
-        self._grants[fingerprint(secret.encode())] = grant._replace(is_from_api=channel is None)
+        deadline = machine.monotonic() + TOKEN_SECONDS
+        grant = Grant(requester, key_id(self._state.fleet_keys.current), deadline, request.caller)
+        self._grants[fingerprint(secret.encode())] = grant
         if len(self._grants) > TOKENS_MAX:
             del self._grants[next(iter(self._grants))]
 

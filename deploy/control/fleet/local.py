@@ -26,7 +26,7 @@ import msgspec
 from msgspec.structs import replace
 
 from deploy.control.fleet.admission import join
-from deploy.control.fleet.commands import TOKEN, ask
+from deploy.control.fleet.commands import TOKEN, OnBehalf, ask
 from deploy.control.fleet.first_host import is_alone
 from deploy.control.fleet.identity import HOST_FILE_NAME, found, read_host
 from deploy.control.fleet.server import prepare_directory, run_service
@@ -309,7 +309,7 @@ def enroll(host: ServiceSettings, directories: Sequence[Path]) -> None:
     while time.monotonic() < deadline:
         for directory in [each for each in directories if each != host.directory and (each / FLEET_KEY_NAME).exists()]:
             try:
-                return asyncio.run(join(host, ask(directory, TOKEN, True)))
+                return asyncio.run(join(host, ask(directory, TOKEN, OnBehalf())))
             except (BorealError, OSError) as error:
                 reason = str(error)
         time.sleep(POLL_SECONDS)

@@ -21,7 +21,7 @@ import msgspec
 from msgspec.structs import replace
 
 from deploy.control import machine
-from deploy.control.fleet import restoration
+from deploy.control.fleet import origins, restoration
 from deploy.control.fleet.admission import removal
 from deploy.control.fleet.commands import PLAN_RECOVERY, RECOVER, ClusterPlan, RecoveryPlan, RecoveryResult
 from deploy.control.fleet.comparison import is_ready
@@ -451,6 +451,8 @@ class Recoverer:
             if name not in survivors:
                 removed = removal(state, name).get((ADMISSIONS.name, name), admission)
                 changes[ADMISSIONS.name, name] = replace(removed, is_fenced=True)
+
+        changes |= origins.leak(state, plan.lost[0].name)  # as after `boreal fleet remove`
 
         # Under a new name, the fleet takes the backup targets away from the lost hosts.
         recovery = Recovery(version, survivors, tuple(sorted({host.region for host in plan.lost})))

@@ -23,7 +23,7 @@ from deploy.control.fleet.commands import ROTATE, ROTATION_STAGE, START_ROTATION
 from deploy.control.fleet.context import HostContext
 from deploy.control.fleet.host_keys import HostKey, fingerprint
 from deploy.control.fleet.links import Unavailable
-from deploy.control.fleet.origins import ORIGINS, doubted
+from deploy.control.fleet.origins import ORIGINS, doubted, release_keys
 from deploy.control.fleet.state import ADMISSIONS, ROTATION_KEY, Changes, Rotation, State
 from deploy.control.service.audit import record_action
 from deploy.control.service.fleet_keys import KEY_BYTES, key_id
@@ -170,6 +170,7 @@ class KeyRotation:
             return {}
         now = int(trusted_time())
         changes: Changes = {("key", key.id): replace(key, secret="", revoked_at=now) for key in self._exposed(rotation)}
+        changes |= release_keys(self._state, [key.id for key in self._exposed(rotation)])
         return changes | {ROTATION_KEY: replace(rotation, stage="finishing", signing=rotation.current)}
 
     async def _advance(self) -> None:

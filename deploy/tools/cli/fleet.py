@@ -104,7 +104,7 @@ def token(data: Path | None, reusable: bool, lists: bool, revoke: str | None) ->
     elif reusable:
         click.echo(admin.ask(REUSABLE_TOKEN, OnBehalf()))
     else:
-        click.echo(admin.ask(TOKEN, True))
+        click.echo(admin.ask(TOKEN, OnBehalf()))
 
 
 @fleet.command()

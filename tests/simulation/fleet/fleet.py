@@ -20,7 +20,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from deploy.control.fleet.admission import join
-from deploy.control.fleet.commands import DRAIN, STATUS, TOKEN, FleetStatus, ask
+from deploy.control.fleet.commands import DRAIN, STATUS, TOKEN, FleetStatus, OnBehalf, ask
 from deploy.control.fleet.identity import found, read_host
 from deploy.control.fleet.local import needs_token
 from deploy.control.fleet.server import prepare_directory
@@ -144,7 +144,7 @@ class Host:
             asyncio.run(found(self.settings))
         else:
             until(lambda: self.fleet.serving, 600.0)
-            retried(lambda: asyncio.run(join(self.settings, self.fleet.any_host().ask(TOKEN, True))), 600.0)
+            retried(lambda: asyncio.run(join(self.settings, self.fleet.any_host().ask(TOKEN, OnBehalf()))), 600.0)
 
     def _on_exit(self) -> None:
         self.is_serving = False

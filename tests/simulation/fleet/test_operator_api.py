@@ -11,24 +11,37 @@ import json
 import os
 import re
 import shutil
+import time
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from deploy.control.fleet.admission import join
-from deploy.control.fleet.commands import LIST_TOKENS, OPERATOR_REQUESTS, RESTART, STATUS, TOKEN
+from deploy.control.fleet.commands import (
+    CREATE_KEY,
+    LIST_TOKENS,
+    OPERATOR_REQUESTS,
+    PUBLISH,
+    RESTART,
+    STATUS,
+    TOKEN,
+    NewKey,
+    OnBehalf,
+)
 from deploy.control.fleet.links import Unavailable
+from deploy.control.fleet.status import StatusJudge
 from deploy.control.service.client import HostAddress, ServiceError, hosts_variables
 from deploy.control.service.settings import HOST_NAME_FILE_NAME, ServiceSettings
 from deploy.server.client_environment import key_variables
 from deploy.tools.cli.fleet_admin import fleet_admin
-from frontend.wire.auth.access_keys import OPERATOR_ACTION, AccessKey, Trust
+from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT, OPERATOR_ACTION, AccessKey, Trust
 from tests.simulation.fleet import faults
-from tests.simulation.fleet.fleet import EAST, OHIO, REGIONS, WEST
+from tests.simulation.fleet.fleet import EAST, OHIO, REGIONS, WAN_SECONDS, WEST
 from tests.simulation.fleet.launcher import simulated
 from tests.simulation.fleet.scenarios import Fleet, boreal, until
-from tests.simulation.fleet.system.kernel import kernel
+from tests.simulation.fleet.system.kernel import Process, kernel
 
 
 def deployed(*regions: str, **settings: Any) -> Fleet:
@@ -73,10 +86,12 @@ def test_commands_use_a_host_that_works() -> None:
 
         # A chosen host carries out a request, unless that would hide which key has obtained access.
         assert (
-            fleet_admin(fleet.data(0)).ask(TOKEN, True, host=fleet.name(2)).startswith(fleet.host(2).computer.address)
+            fleet_admin(fleet.data(0))
+            .ask(TOKEN, OnBehalf(), host=fleet.name(2))
+            .startswith(fleet.host(2).computer.address)
         )
         with pytest.raises(ServiceError, match="cannot be forwarded"):
-            fleet_admin(None).ask(TOKEN, True, host=fleet.name(2))
+            fleet_admin(None).ask(TOKEN, OnBehalf(), host=fleet.name(2))
         assert len(fleet_admin(None).ask(LIST_TOKENS, True, host=fleet.name(2))[0]) == 2
 
         # The first host is silent.
@@ -116,9 +131,10 @@ def test_only_an_operators_key_reaches_the_requests() -> None:
         ]
         for key in others:
             os.environ.update(key_variables(key))
-            for kind in (STATUS, TOKEN):
-                with pytest.raises(ServiceError, match="is not an operator"):
-                    fleet_admin(None).ask(kind, True)
+            with pytest.raises(ServiceError, match="is not an operator"):
+                fleet_admin(None).ask(STATUS, True)
+            with pytest.raises(ServiceError, match="is not an operator"):
+                fleet_admin(None).ask(TOKEN, OnBehalf())
 
         os.environ.update(key_variables(colleague := keys.create("ada", actions=[OPERATOR_ACTION])))
         assert len(fleet_admin(None).ask(STATUS, True).hosts) == 3
@@ -204,7 +220,7 @@ def test_what_a_lost_disks_key_has_added_prevents_a_rotation() -> None:
         role = "auth", "access-key", "create", "role/thief", "--issuer", "https://example.com", "--subject", "*"
         key_id = json.loads(boreal(*role, "--json"))["id"]
         newcomer = fleet.simulated.add_host(WEST)
-        vars(newcomer)["_join"] = lambda: asyncio.run(join(newcomer.settings, fleet_admin(None).ask(TOKEN, True)))
+        vars(newcomer)["_join"] = lambda: asyncio.run(join(newcomer.settings, fleet_admin(None).ask(TOKEN, OnBehalf())))
         until(lambda: newcomer.is_serving)
         fleet.settle()
         assert "confirm" not in str(fleet.status().warnings)
@@ -222,3 +238,79 @@ def name_hosts(fleet: Fleet, *names: str) -> None:
     for number, name in enumerate(names):
         (fleet.data(number) / HOST_NAME_FILE_NAME).write_text(name)
     until(lambda: {each.label for each in fleet.status().hosts} == set(names))
+
+
+@simulated
+def test_two_operators_cannot_restart_two_voters_together() -> None:
+    with deployed(*REGIONS, wan_seconds=WAN_SECONDS) as fleet:
+        fleet.settle()
+        hosts, refusals = fleet.simulated.hosts, []
+        computers, survey = fleet.simulated.computers(hosts), StatusJudge.survey
+        together_at = kernel.now + 5
+
+        # Both hosts decide at the same time, each on a status that is still clean.
+        async def delayed(judge: StatusJudge) -> Any:
+            found = await survey(judge)
+            await asyncio.sleep(together_at - kernel.now)
+            return found
+
+        def restart(number: int) -> None:
+            try:
+                hosts[number].ask(RESTART, True)
+            except Unavailable as error:
+                refusals.append(str(error))
+
+        pytest.MonkeyPatch().setattr(StatusJudge, "survey", delayed)
+        with faults.recorded("upgrade", computers, computers, "all hosts"):
+            for number in (0, 1):
+                Process(computers[number], "restart", partial(restart, number))
+            time.sleep(10)
+            assert refusals
+            assert all("would have no quorum" in each for each in refusals)
+            fleet.settle()
+
+
+@simulated
+def test_what_a_revoked_operators_key_has_obtained_does_not_last() -> None:
+    with deployed(*REGIONS) as fleet:
+        source(fleet)
+        own, leaked = (
+            key_variables(fleet.services[0].key),
+            fleet.services[0].keys.create("ada", actions=[OPERATOR_ACTION]),
+        )
+        fleet.host(0).ask(PUBLISH, True)
+
+        os.environ.update(key_variables(leaked))
+        [used], [kept] = boreal("fleet", "token").split(), boreal("fleet", "token").split()
+        [reusable] = [each for each in boreal("fleet", "token", "--reusable").split() if "reusable:" in each]
+        trust = Trust("https://example.com", "sts.amazonaws.com", ("*",))
+        role, second, application = (
+            fleet_admin(None).ask(CREATE_KEY, NewKey(name, DEFAULT_ACCOUNT, (action,), its_trust))[0].id
+            for name, action, its_trust in (
+                ("role/ci", "*", trust),
+                ("eve", OPERATOR_ACTION, None),
+                ("shop", "*", None),
+            )
+        )
+        joined = [add_host_with(fleet, each) for each in (used, reusable)]
+
+        os.environ.update(own)
+        boreal("auth", "access-key", "revoke", leaked.id)
+        assert not fleet_admin(None).ask(LIST_TOKENS, True)[0], kept
+        refusal = boreal("fleet", "rotate", "--data", fleet.data(0), status=1)
+        assert [each for each in (*joined, role, second, application) if each not in refusal] == [application]
+        boreal("fleet", "confirm", *joined, role, second)
+
+        # A key that only ends with a rotation casts no doubt on what it has obtained.
+        add_host_with(fleet, boreal("fleet", "token").strip())
+        boreal("fleet", "rotate", "--data", fleet.data(0))
+        boreal("fleet", "rotate", "--finish", "--yes", "--data", fleet.data(0))
+        assert "fleet confirm" not in str(fleet.status().warnings)
+
+
+def add_host_with(fleet: Fleet, token: str) -> str:
+    """Have a new host join with a token, and return its ID."""
+    host = fleet.simulated.add_host(EAST)
+    host.join_token = token
+    until(lambda: host.is_serving)
+    return host.name

@@ -12,7 +12,7 @@ import psycopg
 import pytest
 from click.testing import CliRunner
 
-from deploy.control.fleet.commands import TOKEN
+from deploy.control.fleet.commands import TOKEN, OnBehalf
 from deploy.control.fleet.host_keys import HostKey
 from deploy.control.fleet.identity import read_host
 from deploy.control.fleet.links import call_on, open_endpoint, peer_at
@@ -37,7 +37,7 @@ async def request_token(requester: Path, issuer: Path) -> str:
     host = read_host(issuer)
     endpoint = open_endpoint(HostKey.read(requester).contexts(requester, [HostKey.read(issuer).certificate]))
     try:
-        return await call_on(await endpoint.connect(peer_at((host.address, host.port))), TOKEN, True)
+        return await call_on(await endpoint.connect(peer_at((host.address, host.port))), TOKEN, OnBehalf())
     finally:
         await endpoint.close()
 
