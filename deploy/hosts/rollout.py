@@ -20,6 +20,7 @@ import msgspec
 
 from deploy.control.fleet.absence import DOWN, absence_obstacle
 from deploy.control.fleet.commands import FleetStatus, HostStatus
+from deploy.control.fleet.identity import HOST_FILE_NAME
 from deploy.control.fleet.status import NO_BACKUPS
 from deploy.control.service.client import HostAddress, hosts_variables
 from deploy.control.service.settings import FLEET_KEY_NAME, HOST_NAME_FILE_NAME, ServiceSettings
@@ -55,6 +56,7 @@ POLL_SECONDS = 2.0
 FINGERPRINT_NAME = "fleet.sha256"
 """The operator's file with a hash of the fleet's first key. It shows that a fleet exists, even if hosts are empty."""
 KEY_FILE = f"{DIRECTORY}/{FLEET_KEY_NAME}"
+HOST_FILE = f"{DIRECTORY}/{HOST_FILE_NAME}"
 PACKAGE_FILE = f"{CURRENT}/{ABOUT}"
 UNFINISHED_FILE = "/opt/boreal/unfinished"
 """Exists from before a host's files change until its service is known to work with them."""
@@ -124,7 +126,7 @@ class Rollout(Remotes):
             own = self._settings[remote.name]
             listens = [self._addresses[remote.name], (own.pg_host, own.pg_port), (own.api_host, own.api_port)]
             files = [CONFIGURATION, KEY_FILE, PACKAGE_FILE, UNFINISHED_FILE, SOCKET_FILE]
-            files += [VARIABLES_FILE, STARTED_VARIABLES_FILE, DROP_IN_FILE, MOUNT_FILE]
+            files += [VARIABLES_FILE, STARTED_VARIABLES_FILE, DROP_IN_FILE, MOUNT_FILE, HOST_FILE]
             return fetch_facts(remote, self._directories[remote.name], files, listens)
 
         answers, findings = self.each(ask), {}
@@ -155,11 +157,19 @@ class Rollout(Remotes):
             if installed and name in packages and packages[name].is_older_than(installed):
                 self._downgraded.add(name)
 
+            # Release 0.2.0 would take each member of a moved host for another one, and give up its files.
+            if name in packages and not packages[name].has_python and (moved := self._moved_hosts()):
+                findings[name].append(Finding(f"release 0.2.0 cannot run in this fleet, because {moved[0]} has moved"))
+
         # Hosts that are all running report their links themselves, in the fleet's status.
         if not all(facts.is_active for facts in self.facts.values()):
             for name, unreached in self.each(self._check_connectivity).items():
                 findings[name] += unreached
         return findings
+
+    def _moved_hosts(self) -> list[str]:
+        """Return the hosts whose members are known by an earlier address (`Host.first_address`)."""
+        return [name for name, facts in self.facts.items() if '"first_address":[' in facts.files.get(HOST_FILE, "")]
 
     def try_releases(self) -> dict[str, list[Finding]]:
         """Run each host's planned release with its planned settings and variables, and return the findings by host.

@@ -22,6 +22,7 @@ from deploy.hosts.inventory import CONFIGURATION, DIRECTORY, Inventory, read_inv
 from deploy.hosts.remote import RemoteError, RolloutError
 from deploy.hosts.rollout import (
     FINGERPRINT_NAME,
+    HOST_FILE,
     KEY_FILE,
     PACKAGE_FILE,
     SOCKET_FILE,
@@ -157,6 +158,19 @@ def test_a_downgrade_is_announced(
     rollout = Rollout(read(tmp_path), tmp_path, tmp_path, lambda: tmp_path, print)
     rollout.inspect_hosts(upgrade=True)
     assert rollout.plan()["h0"][0] == f"{'DOWNGRADE from other to' if is_downgrade else 'install'} {wanted.name}"
+
+
+@pytest.mark.parametrize("first_address", [None, ("10.0.0.9", 7400)])
+def test_a_fleet_with_a_moved_host_does_not_return_to_the_first_release(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, first_address: tuple[str, int] | None
+) -> None:
+    host = Host(name="h", region="north", zone="a", address="10.0.0.1", port=7400, first_address=first_address)
+    files = defaultdict(str, {KEY_FILE: "k", HOST_FILE: msgspec.json.encode(host).decode()})
+    facts = replace(BARE, is_active=True, release="other", files=files)
+    monkeypatch.setattr("deploy.hosts.rollout.describe", lambda _: replace(PACKAGE, has_python=False))
+    monkeypatch.setattr("deploy.hosts.rollout.fetch_facts", lambda *_: (facts, 0.0))
+    findings = Rollout(read(tmp_path), tmp_path, tmp_path, lambda: tmp_path, print).inspect_hosts(upgrade=True)
+    assert any(each.stops and "has moved" in each.text for each in findings["h0"]) == (first_address is not None)
 
 
 @pytest.mark.parametrize(
