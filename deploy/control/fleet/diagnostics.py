@@ -47,6 +47,7 @@ class Diagnostics:
     def __init__(self, context: HostContext) -> None:
         self._context = context
         self._threads = machine.thread_pool(THREADS_MAX)
+        self._log_thread = machine.thread_pool(1)  # Nodes that hang can occupy all the others.
         context.links.serve(LIST_HOSTS, lambda _: asyncio.sleep(0, context.names.by_id()))
         context.links.serve(LOG, self._log)
         context.links.serve(BUNDLE, self._bundle)
@@ -55,7 +56,7 @@ class Diagnostics:
         since = machine.wall_seconds() - query.age_seconds_max
         read = partial(log_copy.read, self._context.settings.directory, since, query.level_min, query.count_max)
         try:
-            return await machine.in_thread(self._threads, read, LOG_BYTES_MAX)
+            return await machine.in_thread(self._log_thread, read, LOG_BYTES_MAX)
         except OSError as error:
             raise Unavailable(f"could not read the log: {error}") from error
 

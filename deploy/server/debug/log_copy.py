@@ -194,7 +194,8 @@ def _decode(line: bytes) -> Entry | None:
         entry = msgspec.json.decode(line, type=Entry)
     except ValueError:
         return None
-    is_valid = 0 <= entry.at < 2**34 and logs.is_escaped(entry.text.replace("\n", ""))
+    is_in_range = 0 <= entry.at < 2**34 and logging.NOTSET <= entry.level <= logging.CRITICAL
+    is_valid = is_in_range and logs.is_escaped(entry.text.replace("\n", ""))
     return entry if is_valid else None
 
 

@@ -74,7 +74,12 @@ def test_a_failed_write_is_reported_after_the_next(tmp_path: Path, monkeypatch: 
 
 
 def test_hostile_senders_cannot_break_the_log(tmp_path: Path) -> None:
-    forged = [Entry(1e300, 20, "far"), Entry(1.0, 20, "\x1b[2J"), Entry(1.0, 20, "x" * 100_000)]
+    forged = [
+        Entry(1e300, 20, "far"),
+        Entry(1.0, 20, "\x1b[2J"),
+        Entry(1.0, 20, "x" * 100_000),
+        Entry(1.0, 1 << 70, ""),
+    ]
     with log_copy.keep(tmp_path):
         sender = Sender(tmp_path)
         with sender.socket:
