@@ -69,12 +69,15 @@ def doubted(state: State) -> dict[str, str]:
     certificates = {name: fingerprint(each.certificate) for name, each in in_use.items() if not each.removed_under}
 
     for name, origin in state.read(ORIGINS).items():
+        # The doubt may lie on the host or token that it came from, on all operators' keys, or on the one that asked.
         is_sound = not origin.is_revoked and certificates.get(origin.host, "") == origin.certificate
         leaked_by = state.read(LEAKS).get(origin.api_under) if origin.api_under == current_key(state) else None
         creator = state.keys.get(origin.access_key)
         has_lost_key = creator is not None and creator.revoked_at is not None
         if is_sound and leaked_by is None and not has_lost_key:
             continue
+
+        # The sentence names one cause, and the operator's two ways out.
         gone = f"host {origin.host}, which is lost, is removed or has a new key"
         if has_lost_key:
             gone = f"the API, with the access key {origin.access_key}, which is revoked"
