@@ -339,7 +339,8 @@ def exit_with_status(found: FleetStatus, cluster: str | None, as_json: bool) -> 
                 nodes = ", ".join(f"{node.label} ({node.state})" for node in own)
             state = f"{each.state}, draining" if host.is_draining else each.state
             address = f"{host.address}:{host.port}"
-            listing.add_row(each.shown_name, host.region, host.zone, address, host.release, state, nodes)
+            zone = "–" if host.zone == address else host.zone  # A host without a zone is one of its own.
+            listing.add_row(each.shown_name, host.region, zone, address, host.release, state, nodes)
         show(listing)
 
         # Below the table come the scrubs of the nodes shown, then the warnings, and last the problems, which alone

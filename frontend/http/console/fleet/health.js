@@ -55,8 +55,9 @@ export function Problems({ clusters, fleet, isPaged }) {
 
 export function Regions({ regions }) {
   const host = ({ name, zone, state, nodeCount }) => html`
-    <div class="member ${state === "unreachable" ? "down" : ""}" role="group" aria-label="Host ${zone}" key=${name}>
-      ${zone}<span class="muted caption" title=${name}>${count(nodeCount, "node")}, ${name}</span>
+    <div class="member ${state === "unreachable" ? "down" : ""}" role="group" aria-label="Host ${name}" key=${name}>
+      ${name}
+      <span class="muted caption" title=${zone}>${count(nodeCount, "node")}${zone === name ? "" : `, ${zone}`}</span>
       <${State} of=${state} />
     </div>`;
   const region = ({ name, state, hosts, roundTripsMs }) => html`
