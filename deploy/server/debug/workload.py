@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from heapq import nlargest
 from typing import TYPE_CHECKING
 
@@ -17,6 +18,8 @@ if TYPE_CHECKING:
 ROWS_MAX = 30
 TEXT_CHARACTERS_MAX = 500
 """Together these bound the time for which the event loop scans statements."""
+_TAKES_WORDS = re.compile(r"(?is)((?:\A|;)\s*(?:set|copy|(?:alter|create)\s+(?!table\b|index\b|unique\b)\w+)\b).*")
+"""Matches from the first statement on in which a value may be a plain or quoted word, as in SET app.user TO mona."""
 
 
 def describe_workload(services: Services) -> str:
@@ -42,4 +45,5 @@ def describe_workload(services: Services) -> str:
 
 def _shown(sql: str) -> str:
     # A literal that is cut short still counts as one. A client's text need not be valid UTF-8.
-    return without_values(sql[:TEXT_CHARACTERS_MAX]).encode(errors="replace").decode()
+    text = _TAKES_WORDS.sub(r"\1 …", without_values(sql[:TEXT_CHARACTERS_MAX]))
+    return text.encode(errors="replace").decode()
