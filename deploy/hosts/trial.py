@@ -82,7 +82,8 @@ def run_trial(order: TrialOrder) -> list[Finding]:
 
 def _within_time_limit(setting: str, attempt: Callable[[], list[Finding]]) -> list[Finding]:
     """Return the findings of an attempt to use a setting. The clients' own retries can last for minutes."""
-    advice, results = "check the setting, and the variables in service.env", list[list[Finding]]()
+    advice = "check the setting, and the variables in service.env; a server other than AWS's needs AWS_ENDPOINT_URL"
+    results = list[list[Finding]]()
 
     def run() -> None:
         try:

@@ -41,7 +41,7 @@ IS_READY = Kind[bool, bool]("is ready")
 
 CUT_OFF = (
     "this host cannot reach a majority of the fleet, so either it is cut off or most hosts are down; ask a host "
-    "elsewhere before you change anything"
+    "elsewhere before you change anything, and run `boreal fleet recover` only if the others are lost for good"
 )
 NOT_READY = "some nodes on the hosts in the state `unknown` are not ready, and the cause may be on another host"
 ELECTION_SECONDS = 3.0

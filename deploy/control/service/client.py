@@ -42,8 +42,8 @@ HOSTS_VARIABLE = "DSQL_HOSTS"
 _DOWN_HINT = "Check the network and the hosts. If their addresses have changed, `boreal fleet deploy` renews dsql.env."
 _UNKNOWN_OUTCOME_HINT = "The change may have been made. Check that before you repeat the command."
 _START_HINT = (
-    "Start the service with `boreal serve`. If it is running, name its directory with --data DIR, or export the "
-    "variables that it printed."
+    "Start the service with `boreal serve`. If it is running, name its directory with --data DIR. For a deployed "
+    "fleet, source its dsql.env first."
 )
 _KEY_HINT = (
     "Check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION. `boreal auth access-key list` shows the keys."

@@ -64,7 +64,8 @@ class _Tunnel:
     async def run(self, port: int, no_browser: bool) -> None:
         async with await asyncio.start_server(self._accept, "127.0.0.1", port) as server:
             link = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/sign-in/{self._code.decode()}"
-            click.echo(f"the console is at {link}\nkeep this command running while you use it, and end it with Ctrl-C")
+            click.echo(f"the console is at {link}")
+            click.echo("the link works once; the console needs this command until you press Ctrl-C")
             if not no_browser:  # A browser that runs in the terminal blocks its caller.
                 threading.Thread(target=webbrowser.open, args=(link,), daemon=True).start()
             try:

@@ -40,7 +40,10 @@ from deploy.server.node.exit_status import EXIT_ERROR
 from journal import system
 from journal.errors import BorealError, CorruptData, NodeFatal
 
-_RUNNING_HINT = "Check the address and that the node is running. `boreal start` starts one, and `boreal serve` a fleet."
+_RUNNING_HINT = (
+    "Check the address and that the node is running. `boreal start` starts one, and `boreal serve` a fleet. For a "
+    "deployed fleet, source its dsql.env first."
+)
 _ERRNO_HINTS = {
     (errno.ENOENT,): "Check the path.",
     (errno.EACCES, errno.EPERM): "Run the command as a user who has access, or choose another path or port.",

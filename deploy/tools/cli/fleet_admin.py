@@ -66,7 +66,7 @@ class FleetAdmin:
             reply = self.route.send("POST", request.path, content, is_repeatable=request.effect == "reads")
         except ServiceError as error:
             if error.code == REFUSED:
-                raise Unavailable(str(error)) from error
+                raise Unavailable(str(error)) from None  # The cause's hint is for the API's other calls.
             raise
         return msgspec.json.decode(msgspec.json.decode(reply, type=_Reply).result, type=result_type)
 

@@ -21,6 +21,7 @@ from journal.errors import BorealError
 
 if TYPE_CHECKING:
     from deploy.control.fleet.commands import FleetStatus
+    from deploy.server.debug.bundle import CollectedPart
     from journal.channel import Kind
 
 THREADS_MAX = 16
@@ -94,6 +95,7 @@ def bundle(clusters: tuple[str, ...], data: Path | None, output: Path | None) ->
     parts += [CollectedPart(f"hosts/{host}", b"", reason) for host, reason in errors.items()]
     for host, found in answers.items():
         parts += [CollectedPart(f"hosts/{host}/{each.name}", each.content.encode(), each.error) for each in found]
+    parts = _with_node_problems(parts)
 
     folder = f"boreal-bundle-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}"
     path = output or Path(f"{folder}.tar.gz")
@@ -124,16 +126,31 @@ def _status_files(status: FleetStatus, names: dict[str, str]) -> dict[str, str]:
     problems = [f"problem: {each}" for each in status.problems] + [f"warning: {each}" for each in status.warnings]
     problems += [f"warning: host {each.shown_name}: {text}" for each in status.hosts for text in each.warnings]
     nodes = [
-        f"cluster {placement.key} ({'awake' if placement.key in status.awake else 'asleep'}): {node.name}, "
+        f"cluster {status.cluster_names.get(placement.key, placement.key)} "
+        f"({placement.key}, {'awake' if placement.key in status.awake else 'asleep'}): {node.name}, "
         f"{node.label} in {node.slot.region or 'any region'}: hosts/{names.get(node.host)}/nodes/{node.identifier}"
         for placement in status.placements
         for node in placement.all_nodes
     ]
     return {
-        "problems.txt": "\n".join(problems or ["none"]),
+        "problems.txt": "\n".join(problems),
         "clusters.txt": "\n".join(nodes),
         "status.json": msgspec.json.format(msgspec.json.encode(status)).decode(),
     }
+
+
+def _with_node_problems(parts: list[CollectedPart]) -> list[CollectedPart]:
+    """Add each node's own problems and waiting sessions to the fleet's problems.txt, where a reader starts."""
+    from deploy.server.debug.bundle import CollectedPart
+
+    lines = [line for each in parts if each.name == "problems.txt" for line in each.content.splitlines()]
+    for each in parts:
+        if each.name.endswith("/problems.txt"):
+            lines += [b"%s: %s" % (each.name.encode(), line) for line in each.content.splitlines() if line != b"none"]
+        elif each.name.endswith("/workload.txt") and (count := each.content.count(b"waiting for a lock")):
+            lines.append(b"%s: %d session(s) wait for a lock" % (each.name.encode(), count))
+    others = [each for each in parts if each.name != "problems.txt"]
+    return [CollectedPart("problems.txt", b"\n".join(lines) or b"none"), *others]
 
 
 def _placement_of(cluster: str, status: FleetStatus, data: Path | None) -> str:

@@ -102,6 +102,8 @@ def test_the_bundle_shows_problems_and_has_no_secrets(laptop: Laptop) -> None:
     assert re.search(r"idle in transaction +BEGIN; UPDATE people SET name = …", workload)
     assert re.search(r"waiting for a lock .* DELETE FROM people", workload)
     assert float(re.search(r" 1 +([\d.]+) .* SELECT pg_sleep", workload)[1]) >= 300
+    assert "workload.txt: 1 session(s) wait for a lock" in files["problems.txt"]
+    assert "cluster shop (" in files["clusters.txt"]
     assert len([name for name in files if re.fullmatch("hosts/[^/]+/log.txt", name)]) == 3
     assert "statement: (" in matching(files, "log.txt")
     assert "–" not in files["SUMMARY.txt"], "a part is missing"
