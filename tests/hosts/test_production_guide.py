@@ -162,6 +162,7 @@ def month(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Month]:
             made.stop_writers()
 
 
+@pytest.mark.timeout(5400)
 def test_the_month(month: Month) -> None:
     deploy(month)
     with delayed(month.machines, BETWEEN_REGIONS, ONE_WAY_SECONDS):
