@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
+import functools
 import logging
 import os
 import signal
@@ -170,11 +171,7 @@ async def serve_host(
         notify: Receives the host's state in the notation of sd_notify(3).
     """
     async with contextlib.AsyncExitStack() as closing:
-
-        def spawn[Result](work: Coroutine[Any, Any, Result]) -> asyncio.Task[Result]:
-            task = asyncio.create_task(work)
-            closing.callback(task.cancel)
-            return task
+        spawn = functools.partial(_spawn, closing)
 
         # A host may have to wait for the others before it has a place in the fleet.
         stopped, placed = spawn(stop.wait()), spawn(_take_place(settings, join_token))
@@ -242,6 +239,13 @@ async def serve_host(
         notify("STOPPING=1")
         ended.pop().result()  # raises the error of a task that has failed
     return fleet.restart_wanted.is_set() and not stop.is_set()
+
+
+def _spawn[Result](closing: contextlib.AsyncExitStack, work: Coroutine[Any, Any, Result]) -> asyncio.Task[Result]:
+    """Start a task that is cancelled when `closing` unwinds."""
+    task = asyncio.create_task(work)
+    closing.callback(task.cancel)
+    return task
 
 
 async def _take_place(settings: ServiceSettings, join_token: str) -> ServiceSettings:

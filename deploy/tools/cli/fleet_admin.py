@@ -91,11 +91,12 @@ def fleet_admin(data: Path | None) -> FleetAdmin:
 
 
 def source_inventory(inventory: Path) -> None:
-    """Load the `dsql.env` of an inventory's fleet into this process. Raise CommandError if there is none."""
-    from deploy.hosts.inventory import state_directory
+    """Load the `dsql.env` of an inventory's fleet into this process. Raise CommandError or ConfigError."""
+    from deploy.hosts.inventory import read_inventory, state_directory
     from deploy.server.client_environment import FILE_NAME, read_exports
 
     if not (file := state_directory(inventory) / FILE_NAME).exists():
+        read_inventory(inventory)  # a missing or wrong inventory is the likelier mistake
         raise CommandError(f"there is no {file}", f"`boreal fleet deploy {inventory}` writes it.")
     os.environ.update(read_exports(file))
 

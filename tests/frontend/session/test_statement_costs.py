@@ -4,8 +4,9 @@ Method: a real session handles the messages of a transaction, and a trace functi
 before it returns to the event loop. The journal's work after COMMIT is not included. The lowest count of a few
 transactions leaves out planning and signal handlers, so the result does not depend on the machine.
 
-The limits are about 3 % above the counts. A feature that a statement does not use should be decided when its plan or
-its session is set up. Raise a limit only for work that these statements need.
+The limits are about 2 % above the counts, which include the statement statistics because those are on by default.
+A feature that a statement does not use should be decided when its plan or its session is set up. Raise a limit only for
+work that these statements need.
 """
 
 from __future__ import annotations
@@ -36,10 +37,10 @@ alter table pgbench_accounts add primary key (aid)
 """
 
 BYTECODES_MAX = {
-    ("select-only", "prepared"): 825,
-    ("select-only", "simple"): 1195,
-    ("tpcb-like", "prepared"): 7000,
-    ("tpcb-like", "simple"): 8830,
+    ("select-only", "prepared"): 850,
+    ("select-only", "simple"): 1260,
+    ("tpcb-like", "prepared"): 7200,
+    ("tpcb-like", "simple"): 9420,
 }
 
 
