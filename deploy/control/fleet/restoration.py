@@ -169,6 +169,8 @@ def _restored(state: State, placement: Placement, target: str, point: RecoveryPo
         address, outcome = addresses[-1], f"WARNING: it stays CREATING, because {addresses[-1]} is missing"
     elif first.source is not None:
         failure = failure or Failure("INTERNAL_ERROR", "the fleet was lost before this clone had a backup")
+    elif placement.is_recovered:  # Its commits may be in the unrecorded folder of its previous journal.
+        failure = failure or Failure("INTERNAL_ERROR", "the fleet was lost before this recovered cluster had a backup")
     else:
         address, outcome = "", "WARNING: no commit of it was ever backed up, so it will be EMPTY"
     changes = {("cluster", each.identifier): each for each in returning(group, address, point, failure)}

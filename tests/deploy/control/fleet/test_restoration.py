@@ -145,10 +145,10 @@ def is_saved(fleet: Fleet, target: Path) -> bool:
 def test_no_cluster_returns_with_the_wrong_rows(tmp_path: Path) -> None:
     keys, target, later = FleetKeys.parse("ab" * 32), str(tmp_path / "target"), Table("later", int)
     changes: Changes = {(later.name, "row"): 7}
-    for name in ("saved", "unused", "missing", "erased", "outdated", "deleted"):
+    for name in ("saved", "unused", "missing", "erased", "outdated", "deleted", "recovered"):
         status = {"deleted": "DELETING", "saved": "PENDING_DELETE"}.get(name, "ACTIVE")
         changes["cluster", name] = Cluster(identifier=name, account="1", status=status, placement=name)
-        changes["placement", name] = Placement(name, (Slot(EAST, "full", name),) * 3)
+        changes["placement", name] = Placement(name, (Slot(EAST, "full", name),) * 3, is_recovered=name == "recovered")
     for name, status in (("missing", "COMPLETED"), ("erased", "EXPIRED"), ("outdated", "COMPLETED")):
         point = RecoveryPoint(
             identifier=name, key=name, sources=(), folder=f"fleet/{name}", created_at=0, status=status
@@ -177,6 +177,7 @@ def test_no_cluster_returns_with_the_wrong_rows(tmp_path: Path) -> None:
                 "unused": "",
             }
             assert (state.clusters["erased"].status, state.deleted) == ("FAILED", {"deleted"})
+            assert state.clusters["recovered"].status == "FAILED"
             assert (state.clusters["saved"].backup.is_pending, state.read(later)) == (True, {"row": 7})
             rows = [row for row in asyncio.run(state.rows_after(0, "", -1)) if not row.key.startswith("host/")]
 
