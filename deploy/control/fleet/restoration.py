@@ -34,7 +34,7 @@ from deploy.control.service.named_clusters import NAME_TAG
 from deploy.control.service.recovery_points import POINTS, RecoveryPoint, sources_of
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.streams import StreamState
-from deploy.server.backup.listing import EVENTS, exact_time, read_listing
+from deploy.server.backup.listing import BASES, EVENTS, RANGES, exact_time, read_listing
 from deploy.server.backup.status_file import recorded_address
 from deploy.server.backup.target import open_target
 from deploy.server.config import ConfigError
@@ -155,9 +155,12 @@ def _restored(state: State, placement: Placement, target: str, point: RecoveryPo
 
     # A cluster that was still being restored has no backup of its own yet, and returns from its earlier one.
     addresses = [f"{target}/fleet/{placement.journal}", *([point.address] if point else [])]
-    if point is None and first.backup is not None and first.backup.address:
-        addresses.append(first.backup.address)
+    earlier = first.backup.address if first.backup is not None else ""
+    if earlier and (point is None or (first.is_returning and not earlier.endswith(point.folder))):
+        addresses.append(earlier)
     ends = {each: backup_end(each)[1] for each in dict.fromkeys(addresses)}
+    if len(ends) > 1 and ends[addresses[0]] and not _has_start(addresses[0]):  # its first backup was interrupted
+        ends[addresses[0]] = 0
     address, failure = max(ends, key=ends.__getitem__), first.failure if first.status == "FAILED" else None
 
     # Erased rows must not return. A backup that is known to exist is awaited, and a clone must never come back empty.
@@ -210,6 +213,13 @@ def backup_end(address: str) -> tuple[int, int]:
     """Return the position and the timestamp (µs) of a backup's last commit, or zeros. Raise BackupError."""
     segments = read_listing(open_target(address).items(EVENTS)).segments
     return max((each.last for each in segments), default=0), max((each.commit_ts for each in segments), default=0)
+
+
+def _has_start(address: str) -> bool:
+    """Check whether a backup has a base snapshot or the first event, as a restore needs. Raise BackupError."""
+    target = open_target(address)
+    listing = read_listing([item for folder in (EVENTS, BASES, RANGES) for item in target.items(folder)])
+    return bool(listing.bases) or any(each.first <= 1 for each in listing.segments)
 
 
 def _returning(state: State) -> list[Cluster]:

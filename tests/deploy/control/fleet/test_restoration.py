@@ -159,6 +159,17 @@ def test_no_cluster_returns_with_the_wrong_rows(tmp_path: Path) -> None:
     for name in ("saved", "erased", "outdated", "deleted"):
         (folder := Path(target, "fleet", name, "events")).mkdir(parents=True)
         (folder / "1-1-1-a-b").touch()
+
+    # These have a recorded backup from before a recovery, and have begun the backup of their new journal.
+    for name, later_objects in (("with-base", ["bases/4-4-1/manifest"]), ("without-base", [])):
+        changes["cluster", name] = Cluster(identifier=name, account="1", placement=name)
+        changes["placement", name] = Placement(f"{name}-2", (Slot(EAST, "full", name),) * 3, is_recovered=True)
+        changes[POINTS.name, name] = replace(
+            changes[POINTS.name, "missing"], identifier=name, key=name, folder=f"fleet/{name}"
+        )
+        for each in (f"{name}/events/1-1-1-a-b", *(f"{name}-2/{it}" for it in ("events/5-5-5-a-b", *later_objects))):
+            (file := Path(target, "fleet", each)).parent.mkdir(parents=True)
+            file.touch()
     with contextlib.closing(State(tmp_path, keys)) as state:
         rows = state.encode(1 << 30, changes)
     for directory in ("first", "second"):  # the restored fleet is lost too, before it has restored a cluster
@@ -175,6 +186,8 @@ def test_no_cluster_returns_with_the_wrong_rows(tmp_path: Path) -> None:
                 "saved": f"{target}/fleet/saved",
                 "missing": f"{target}/fleet/missing",
                 "unused": "",
+                "with-base": f"{target}/fleet/with-base-2",
+                "without-base": f"{target}/fleet/without-base",
             }
             assert (state.clusters["erased"].status, state.deleted) == ("FAILED", {"deleted"})
             assert state.clusters["recovered"].status == "FAILED"
