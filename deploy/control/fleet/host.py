@@ -365,7 +365,7 @@ class FleetHost:
         return await self._admission.remove(wanted, lambda name: absence_obstacle(status, name, is_final=True))
 
     async def _restart(self, _: bool) -> bool:
-        status = await self._status(True)
+        status = await self._survey()
         if obstacle := absence_obstacle(status, self._own.name):
             raise Unavailable(obstacle)
 
@@ -433,12 +433,16 @@ class FleetHost:
         return self._state.is_alone or self._repair.steward(self._state.placements[SYSTEM]) is not None
 
     async def _status(self, _: bool) -> FleetStatus:
-        self._tasks.stay_active()
-        token_warnings = await self._admission.tokens.warnings()
+        # The survey outlasts the connections to silent hosts, so the request for tokens does not wait for those too.
+        status = await self._survey()
+        status.warnings.extend(await self._admission.tokens.warnings())
+        return status
 
-        # The survey comes last, and nothing is awaited after it, so that `_restart` decides on the present states.
+    async def _survey(self) -> FleetStatus:
+        """Return the status without the tokens. Nothing is awaited after the survey, so `_restart` can rely on it."""
+        self._tasks.stay_active()
         hosts, problems = await self._judge.survey()
-        warnings = self._admission.warnings() + self._rotation.warnings() + token_warnings
+        warnings = self._admission.warnings() + self._rotation.warnings()
         awake = sorted({key for presence in self._links.present.values() for key in presence.demanded})
         warnings += backup_warnings(self._state.hosts.values())
         warnings += self._recoverer.warnings()
