@@ -43,9 +43,8 @@ class Listener:
     Args:
         factory: Creates the session of an authenticated connection.
         admission: The authentication rules. None: the defaults, which trust all clients on this machine.
-        awaits_roles: Called before authentication with the startup data and a callback. It returns True if this node's
-            role data may be stale, and then runs the callback within a bounded time. It returns False if there is
-            nothing to wait for.
+        awaits_roles: Called before authentication with a callback. It returns True if this node's role data may be
+            stale, and then runs the callback within a bounded time. It returns False if there is nothing to wait for.
         tls: The TLS configuration. None refuses TLS.
         registry: The cancel keys of this node.
         limits: Buffer, timeout and connection limits.
@@ -64,7 +63,7 @@ class Listener:
         factory: SessionFactory,
         *,
         admission: Authenticator | None = None,
-        awaits_roles: Callable[[Startup, Callable[[], None]], bool] = lambda startup, done: False,
+        awaits_roles: Callable[[Callable[[], None]], bool] = lambda done: False,
         tls: ServerTls | None = None,
         registry: CancelRegistry | None = None,
         limits: WireLimits | None = None,

@@ -56,7 +56,7 @@ class Endpoint(Protocol):
     """The part of `Listener` that an unauthenticated connection uses."""
 
     admission: Authenticator
-    awaits_roles: Callable[[Startup, Callable[[], None]], bool]
+    awaits_roles: Callable[[Callable[[], None]], bool]
     tls: ServerTls | None
     registry: CancelRegistry
     limits: WireLimits
@@ -415,7 +415,7 @@ class StartupHandler(asyncio.Protocol):
             client_certificate=tls.certificate if tls is not None else None,
             authentication=self._rule.method,
         )
-        if self._listener.awaits_roles(self._startup, partial(self._resume, self._choose_again)):
+        if self._listener.awaits_roles(partial(self._resume, self._choose_again)):
             self._waits = True
         else:
             self._begin_authentication(self._startup, self._rule)

@@ -569,6 +569,37 @@ def test_ddl_in_one_region_is_immediately_visible_in_the_other(cluster: LocalClu
         cluster.set_wan(SMALL_WAN)
 
 
+@pytest.mark.parametrize(
+    ("revocation", "message"),
+    [
+        ("DROP DATABASE trusted", 'database "trusted" does not exist'),
+        ("ALTER DATABASE trusted ALLOW_CONNECTIONS false", "is not currently accepting connections"),
+        ("REVOKE CONNECT ON DATABASE trusted FROM PUBLIC", "permission denied for database"),
+        ("DROP ROLE trusted", 'role "trusted" does not exist'),
+        ("ALTER ROLE trusted NOLOGIN", "is not permitted to log in"),
+        ("ALTER ROLE trusted CONNECTION LIMIT 0", "too many connections for role"),
+    ],
+)
+def test_a_login_without_a_password_sees_a_revocation(cluster: LocalCluster, revocation: str, message: str) -> None:
+    """The leader learns that a follower's revocation has committed 50 ms after the client does."""
+    leader = lead(cluster)
+    other = next(name for name in full_nodes(cluster) if name != leader)
+    with connect(cluster, other) as here:
+        here.execute("CREATE ROLE trusted LOGIN")
+        here.execute("CREATE DATABASE trusted")
+        psycopg.connect(cluster.node(leader).dsn, user="trusted", dbname="trusted").close()
+        cluster.set_wan({(0, 1): 100_000})
+        time.sleep(FAULTS_SECONDS)
+        try:
+            here.execute(revocation.encode())
+            with pytest.raises(psycopg.OperationalError, match=message):
+                psycopg.connect(cluster.node(leader).dsn, user="trusted", dbname="trusted").close()
+        finally:
+            cluster.set_wan(SMALL_WAN)
+            here.execute("DROP DATABASE IF EXISTS trusted")
+            here.execute("DROP ROLE IF EXISTS trusted")
+
+
 def test_draining_the_leader_hands_over(cluster: LocalCluster) -> None:
     leader = lead(cluster)
     other = next(name for name in full_nodes(cluster) if name != leader)

@@ -74,7 +74,6 @@ from frontend.wire.auth.admission import Authenticator
 from frontend.wire.cancellation import CancelRegistry
 from frontend.wire.codec.limits import WireLimits
 from frontend.wire.listener import Listener
-from frontend.wire.session_contract import Startup
 from frontend.wire.tls import ServerTls
 from journal.channel import Kind
 from journal.configuration import Peer
@@ -349,17 +348,15 @@ class SqlPart(ABC):
         self.context.closing.callback(path.unlink, missing_ok=True)
         return str(path.parent)
 
-    def _awaits_roles(self, startup: Startup, done: Callable[[], None]) -> bool:
+    def _awaits_roles(self, done: Callable[[], None]) -> bool:
         """Start a strong read of the catalog for a login if needed. Return True if the login must wait for `done`.
 
-        All but trusted logins take this path, so that they see every revocation, and so that timing does not reveal
-        which roles and databases exist. If the node cannot confirm that its catalog is current, the login uses the
-        local catalog, because AS OF reads also need a login. The secondary processes of a single node make no exception
-        for trusted logins, because the node would make none without secondary processes.
+        Every login takes this path, so that it sees every revocation, and so that timing does not reveal which roles
+        and databases exist. If the node cannot confirm that its catalog is current, the login uses the local catalog,
+        because AS OF reads also need a login.
         """
-        catalog, reads = self.services.view.catalogs.first, self.services.backend.reads
-        is_known = catalog.role(startup.user) is not None and catalog.database_named(startup.database) is not None
-        if not reads.waits or (startup.authentication == "trust" and is_known and not self._is_single_node):
+        reads = self.services.backend.reads
+        if not reads.waits:
             return False
         reads.barrier(lambda _: done(), lambda _: None)  # No change of the catalog is left in flight.
         return True

@@ -17,7 +17,6 @@ from frontend.wire.auth import throttling
 from frontend.wire.auth.scram import make_verifier
 from frontend.wire.codec import messages
 from frontend.wire.codec.limits import WireLimits
-from frontend.wire.session_contract import Startup
 from tests.frontend.wire.serving import RawClient, Served, admission, error_fields, startup_packet_of
 
 STARTUP = startup_packet_of(messages.PROTOCOL_VERSION, {"user": "postgres", "database": "postgres"})
@@ -25,16 +24,17 @@ QUERY = messages.message(b"Q", b"select 1\0")
 
 
 class Roles:
-    """A stub that records waiting logins as (user, authentication method, callback) and holds the known verifiers."""
+    """A stub that records the callbacks of waiting logins, and holds the known verifiers."""
 
     def __init__(self) -> None:
-        self.waiting: list[tuple[str, str, Callable[[], None]]] = []
+        self.waiting: list[Callable[[], None]] = []
+        self.is_current = False
         self.verifiers: dict[str, str] = {}
 
-    def awaits(self, startup: Startup, done: Callable[[], None]) -> bool:
-        if startup.user == "known":
+    def awaits(self, done: Callable[[], None]) -> bool:
+        if self.is_current:
             return False
-        self.waiting.append((startup.user, startup.authentication, done))
+        self.waiting.append(done)
         return True
 
     def wait_for(self, count: int) -> None:
@@ -73,24 +73,24 @@ def test_no_response_during_the_wait_and_queued_messages_are_answered_after(serv
     with pytest.raises(TimeoutError):
         client.read()
     client.socket.settimeout(10)
-    assert [each[:2] for each in roles.waiting] == [("postgres", "trust")]
-    served.call(roles.waiting[0][2])
+    assert len(roles.waiting) == 1
+    served.call(roles.waiting[0])
     kinds = b"".join(kind for kind, _ in client.read_until_ready(3))
     assert kinds.startswith(b"R")
     assert kinds.count(b"Z") == 3
     client.socket.close()
 
 
-def test_known_role_does_not_wait(served: Served, roles: Roles) -> None:
+def test_a_node_with_current_roles_does_not_wait(served: Served, roles: Roles) -> None:
+    roles.is_current = True
     with served_connection(served, "known") as connection:
         assert connection.execute("select 1").fetchone() is not None
     assert not roles.waiting
 
 
 def test_role_that_appears_during_the_wait_can_log_in(served: Served, roles: Roles) -> None:
-    def answer(startup: Startup, done: Callable[[], None]) -> bool:
-        assert (startup.user, startup.authentication) == ("secret", "scram-sha-256")
-        roles.verifiers[startup.user] = str(make_verifier("pass"))
+    def answer(done: Callable[[], None]) -> bool:
+        roles.verifiers["secret"] = str(make_verifier("pass"))
         served.loop.call_later(0.05, done)
         return True
 
@@ -113,7 +113,8 @@ def test_callback_after_disconnect_or_timeout_is_ignored(served: Served, roles: 
         assert client.read() is None
         client.socket.close()
     time.sleep(0.1)
-    served.call(roles.waiting[0][2])
+    served.call(roles.waiting[0])
+    roles.is_current = True
     with served_connection(served, "known") as connection:
         assert connection.execute("select 1").fetchone() is not None
 
