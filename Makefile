@@ -4,7 +4,9 @@ PYTHON ?= python$(PYTHON_VERSION) python3
 USABLE := import ensurepip, sys; sys.exit("%d.%d" % sys.version_info[:2] != "$(PYTHON_VERSION)")
 NO_PYTHON := Boreal needs Python $(PYTHON_VERSION) with its venv module, so install that with your package manager or \
 	with "uv python install $(PYTHON_VERSION)", and run make again
-first_usable = $(shell for each in $(1); do $$each -c '$(USABLE)' 2>/dev/null && echo $$each && break; done)
+# The path is resolved, because the accounts of `boreal serve` cannot follow a link in a private home directory.
+OWN_PATH := import os, sys; print(os.path.realpath(sys.executable))
+first_usable = $(shell for each in $(1); do $$each -c '$(USABLE)' 2>/dev/null && $$each -c '$(OWN_PATH)' && break; done)
 VENV := .venv
 BIN := $(VENV)/bin
 

@@ -247,6 +247,14 @@ def exit_with_parent(parent: int) -> None:
         os._exit(1)  # The parent exited before the prctl call took effect.
 
 
+def user_of_loopback_client(client_port: int, server_port: int) -> int | None:
+    """Return the uid of the client of a TCP connection on 127.0.0.1, or None if the kernel does not list it."""
+    address = f"{socket.htonl(socket.INADDR_LOOPBACK):08X}"
+    ends = [f"{address}:{client_port:04X}", f"{address}:{server_port:04X}"]
+    sockets = map(str.split, _read(Path("/proc/net/tcp")).splitlines())  # see proc_net(5)
+    return next((int(fields[7]) for fields in sockets if fields[1:3] == ends), None)
+
+
 def become_user(user_id: int) -> None:
     """Take this user and group ID for good, without capabilities or other groups. Raise OSError on failure.
 

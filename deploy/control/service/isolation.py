@@ -15,6 +15,7 @@ import contextlib
 import logging
 import os
 import secrets
+import sys
 import tempfile
 import time
 from collections.abc import AsyncIterator, Mapping
@@ -202,9 +203,12 @@ def _require_privileges(directory: Path) -> None:
     try:
         if missing := [f"CAP_{name}" for name, bit in _CAPABILITIES.items() if not inherited >> bit & 1]:
             raise PermissionError(f"the service lacks {', '.join(missing)}")
-        for path in (*directory.resolve().parents, _ROOT, *_ROOT.parents):
-            if not path.stat().st_mode & 0o001:
-                raise PermissionError(f"other users cannot enter {path}")
+        # A node imports modules after it has changed its user, by paths that may lead through a symbolic link.
+        libraries = [_ROOT, Path(sys.base_prefix), Path(sys.prefix)]
+        for needed in (directory.resolve().parent, *libraries, *map(Path.resolve, libraries)):
+            for path in (needed, *needed.parents):
+                if not path.stat().st_mode & 0o001:
+                    raise PermissionError(f"other users cannot enter {path}, so they cannot use {needed}")
         with tempfile.TemporaryFile(dir=directory) as file:  # a container may have only 65,536 user IDs
             os.fchown(file.fileno(), USER_IDS[-1], USER_IDS[-1])
     except OSError as error:

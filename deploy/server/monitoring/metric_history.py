@@ -27,6 +27,7 @@ class Point(msgspec.Struct):
     """Rates per second and commit latencies in the interval that ends `at_ms` after the Unix epoch.
 
     `writes` counts the write transactions of all nodes. The latencies are None if this node committed none.
+    `lock_waiting` is the number of sessions that wait for a lock at the end of the interval.
     """
 
     at_ms: int
@@ -36,14 +37,16 @@ class Point(msgspec.Struct):
     lock_waits: float
     median_ms: float | None
     p99_ms: float | None
+    lock_waiting: int = 0
 
 
 class Counters(NamedTuple):
-    """The totals behind the four rates of a `Point`, and the `Histogram.buckets` of commit latency."""
+    """The totals behind the four rates of a `Point`, the `Histogram.buckets` of commit latency, and `lock_waiting`."""
 
     monotonic_seconds: float
     totals: tuple[int, int, int, int]
     buckets: list[tuple[str, float]]
+    lock_waiting: int = 0
 
 
 def read_counters(position: int, services: Services | None, secondaries: Sequence[Samples] = ()) -> Counters:
@@ -61,7 +64,15 @@ def read_counters(position: int, services: Services | None, secondaries: Sequenc
     )
     own = services.committer.commits.buckets
     buckets = [(bound, count + total(secondaries, "boreal_commit_seconds", bound)) for bound, count in own]
-    return Counters(time.monotonic(), totals, buckets)
+    waiting = count_lock_waiting(services) + round(total(secondaries, "boreal_lock_waiting"))
+    return Counters(time.monotonic(), totals, buckets, waiting)
+
+
+def count_lock_waiting(services: Services) -> int:
+    """Count the sessions of this process that are waiting for a lock."""
+    from frontend.session.state.client import clients_of
+
+    return sum(bool(client.lock_wait.kind) for client in clients_of(services))
 
 
 class MetricHistory:
@@ -86,7 +97,8 @@ class MetricHistory:
         )
         buckets = [(bound, new - old) for (bound, old), (_, new) in zip(before.buckets, after.buckets, strict=True)]
         latencies = _quantile_ms(buckets, 0.5), _quantile_ms(buckets, 0.99)
-        self.points.append(Point(round(time.time() * 1000), writes, transactions, conflicts, lock_waits, *latencies))
+        at_ms = round(time.time() * 1000)
+        self.points.append(Point(at_ms, writes, transactions, conflicts, lock_waits, *latencies, after.lock_waiting))
 
 
 def _quantile_ms(buckets: list[tuple[str, float]], quantile: float) -> float | None:

@@ -32,6 +32,7 @@ from prometheus_client.registry import Collector
 
 from deploy.server.backup.status_file import BackupRecord, read_record
 from deploy.server.certificates import certificate_expiry_times
+from deploy.server.monitoring.metric_history import count_lock_waiting
 from frontend.session.state.client import clients_of
 from frontend.transaction.dpu import Dpus
 from frontend.transaction.region_waits import CAUSES
@@ -190,11 +191,6 @@ gauge, counter, histogram = (partial(Metric, kind) for kind in get_args(Kind))
 def transactions_open(services: Services) -> int:
     """Count the sessions that are inside a transaction block."""
     return sum(session.transaction_status != "I" for session in services.sessions.open)
-
-
-def lock_waiting(services: Services) -> int:
-    """Count the sessions that are waiting for a lock."""
-    return sum(bool(client.lock_wait.kind) for client in clients_of(services))
 
 
 def _outcomes(services: Services) -> dict[str, float]:
@@ -475,7 +471,7 @@ METRICS: tuple[Metric, ...] = (
         labels=("sqlstate",),
         combine=add,
     ),
-    gauge("boreal_lock_waiting", "Sessions currently waiting for a lock.", _served(lock_waiting), combine=add),
+    gauge("boreal_lock_waiting", "Sessions currently waiting for a lock.", _served(count_lock_waiting), combine=add),
     counter(
         "boreal_lock_waits",
         "Number of times a session has waited for a row lock, a DDL lock or an advisory lock.",

@@ -12,6 +12,7 @@ import asyncio
 import contextlib
 import hmac
 import json
+import os
 import secrets
 import threading
 import webbrowser
@@ -23,6 +24,7 @@ import click
 from deploy.tools.cli.discovery import fleet_client
 from deploy.tools.cli.fleet_admin import data_option
 from deploy.tools.cli.options import option
+from journal import system
 from journal.errors import BorealError
 
 if TYPE_CHECKING:
@@ -51,22 +53,23 @@ def console(data: Path | None, port: int | None, no_browser: bool) -> None:
     client = fleet_client(data)
     client.call("ListClusters", maxResults=1)
     with contextlib.suppress(KeyboardInterrupt):
-        asyncio.run(_Tunnel(client).run(port or 0, no_browser))
+        asyncio.run(_Tunnel(client, opens_browser=not no_browser).run(port or 0))
 
 
 class _Tunnel:
-    def __init__(self, client: ServiceClient) -> None:
+    def __init__(self, client: ServiceClient, *, opens_browser: bool) -> None:
         self._client = client
+        self._opens_browser = opens_browser
         self._code = secrets.token_urlsafe(24).encode()
         self._is_code_used = False
         self._slots = asyncio.Semaphore(CONNECTIONS_MAX)
 
-    async def run(self, port: int, no_browser: bool) -> None:
+    async def run(self, port: int) -> None:
         async with await asyncio.start_server(self._accept, "127.0.0.1", port) as server:
             link = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}/sign-in/{self._code.decode()}"
             click.echo(f"the console is at {link}")
             click.echo("the link works once; the console needs this command until you press Ctrl-C")
-            if not no_browser:  # A browser that runs in the terminal blocks its caller.
+            if self._opens_browser:  # A browser that runs in the terminal blocks its caller.
                 threading.Thread(target=webbrowser.open, args=(link,), daemon=True).start()
             try:
                 await asyncio.Future()
@@ -81,11 +84,18 @@ class _Tunnel:
             async with self._slots:
                 head = await asyncio.wait_for(reader.readuntil(b"\r\n\r\n"), REQUEST_SECONDS_MAX)
                 if head.startswith(_SIGN_IN):
-                    writer.write(self._sign_in(head.removeprefix(_SIGN_IN).partition(b" ")[0]))
+                    writer.write(self._sign_in(head.removeprefix(_SIGN_IN).partition(b" ")[0], writer))
                 else:
                     await self._forward(head, (reader, writer))
 
-    def _sign_in(self, code: bytes) -> bytes:
+    def _sign_in(self, code: bytes, browser: asyncio.StreamWriter) -> bytes:
+        # On Linux, every user can read the link in the browser's command line, and might use it first.
+        if self._opens_browser and system.IS_LINUX:
+            ports = [browser.get_extra_info(end)[1] for end in ("peername", "sockname")]
+            if system.user_of_loopback_client(*ports) != os.geteuid():
+                message = "The browser belongs to another user. Run `boreal fleet console --no-browser` for a link."
+                return _response("403 Forbidden", "text/plain", message)
+
         if self._is_code_used or not hmac.compare_digest(code, self._code):
             return _response("403 Forbidden", "text/plain", "The link is used up. Run `boreal fleet console` again.")
         self._is_code_used = True

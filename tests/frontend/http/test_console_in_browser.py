@@ -355,6 +355,9 @@ def test_activity(server: Server, console: Console) -> None:
         process = waiter.info.backend_pid
         waiting = threads.submit(waiter.execute, update)
         try:
+            console.visit("Cluster")
+            console.shows("Sessions of this node that wait for a lock: 1.")
+            console.inspect("cluster-lock-wait")
             console.visit("Activity")
             expect(console.find("group", "Lock waits")).to_contain_text(
                 re.compile(f"{process} shop.*row.*{holder.info.backend_pid} billing", re.S)
@@ -923,8 +926,10 @@ def test_a_fleet_loses_a_host_a_region_and_its_quorum(tmp_path: Path, open_conso
         backup_seconds=100,
         idle_seconds=3600,
     )
-    for number, zone in enumerate((f"{EAST}a", f"{OHIO}a", f"{WEST}a", f"{EAST}b")):
-        fleet.config(number).write_text(f'{fleet.config(number).read_text()}availability_zone = "{zone}"')
+    zones = {"east1": f"{EAST}a", "ohio1": f"{OHIO}a", "west1": f"{WEST}a", "east2": f"{EAST}b"}
+    for number, (name, zone) in enumerate(zones.items()):
+        settings = f'{fleet.config(number).read_text()}host_name = "{name}"\navailability_zone = "{zone}"'
+        fleet.config(number).write_text(settings)
     with fleet:
         console = open_fleet(fleet, 0, open_console)
         url = create_in_dialog(console, "shop", {})
@@ -969,12 +974,12 @@ def test_a_fleet_loses_a_host_a_region_and_its_quorum(tmp_path: Path, open_conso
         tenant = fleet.services[0].new_key(account="555555555555")
         foreign = fleet.services[0].call("CreateNamedCluster", tenant, name="foreign", regions=[OHIO, WEST])
         fleet.power_off(3)
-        expect(console.find("group", f"Host {EAST}b")).to_contain_text("unreachable")
+        expect(console.find("group", "Host east2")).to_contain_text("unreachable")
         expect(shop).to_contain_text("standby down")
         console.shows(f"Some hosts in {EAST} do not respond")
         console.inspect("fleet-host-down")
         onward = console.find("link", f"Continue in {OHIO}")
-        expect(console.find("group", f"Host {OHIO}a")).to_contain_text("up")
+        expect(console.find("group", "Host ohio1")).to_contain_text("up")
         fleet.power_off(0)
         expect(onward).to_have_attribute("href", fleet.services[1].addresses.api_url)
         console.inspect("fleet-own-host-down")

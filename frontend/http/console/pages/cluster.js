@@ -58,7 +58,7 @@ export function ClusterPage({ account, onAccount }) {
         <//>`}
       ${status && html`
         <div class="stack ${error ? "stale" : ""}">
-          ${!error && html`<${Health} status=${status} />`}
+          ${!error && html`<${Health} status=${status} history=${data.history} />`}
           <${Charts} history=${data.history} />
           <${Regions} status=${status} />
           ${status.storage && html`<${Ranges} ranges=${status.storage.ranges} />`}
@@ -67,13 +67,16 @@ export function ClusterPage({ account, onAccount }) {
     <//>`;
 }
 
-function Health({ status: { problems = [], draining, cluster, member, member_cluster } }) {
+function Health({ status: { problems = [], draining, cluster, member, member_cluster }, history }) {
+  // Short waits are normal, so only those of two points in a row count.
+  const waiting = Math.min(...[-2, -1].map((place) => history.at(place)?.lock_waiting ?? 0));
   const lost = member_cluster?.members.filter((each) => each.voter && !each.connected && each.name !== member) ?? [];
   const all = [
     ...(cluster && !cluster.leader ? ["The cluster has no leader. Writes wait until one is elected."] : []),
     ...(draining ? ["This node is shutting down."] : []),
     ...problems.map(withoutServerName),
     ...lost.map(({ name }) => `Member ${name} cannot be reached from ${member}.`),
+    ...(waiting ? [`Sessions of this node that wait for a lock: ${waiting}. Activity shows who blocks them.`] : []),
   ];
   return html`
     <div class="stack" role="status">

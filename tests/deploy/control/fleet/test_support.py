@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import os
 import re
 import shlex
 import subprocess
@@ -14,6 +15,7 @@ import sys
 import tarfile
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from urllib.parse import urlsplit
 
 import psycopg
 import pytest
@@ -58,8 +60,9 @@ class Laptop:
             return {each.name.partition("/")[2]: tarball.extractfile(each).read().decode() for each in tarball}
 
     @contextlib.contextmanager
-    def console(self) -> Iterator[str]:
-        with self.start("fleet", "console", "--no-browser") as process:
+    def console(self, *, opens_browser: bool = False) -> Iterator[str]:
+        self.variables["BROWSER"] = "true"
+        with self.start("fleet", "console", *[] if opens_browser else ["--no-browser"]) as process:
             try:
                 yield process.stdout.readline().split()[-1]
             finally:
@@ -134,6 +137,15 @@ def test_the_console_opens_signed_in(laptop: Laptop) -> None:
         console.run("SELECT 6 * 7")
         console.has_cells("42")
         assert console.errors == []
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+def test_another_user_cannot_use_the_link_on_the_command_line_of_the_browser(laptop: Laptop) -> None:
+    request = r'exec 3<> /dev/tcp/127.0.0.1/$0; printf "GET $1 HTTP/1.1\r\n\r\n" >&3; cat <&3'
+    with laptop.console(opens_browser=True) as link:
+        command = ["bash", "-c", request, str(urlsplit(link).port), urlsplit(link).path]
+        assert "belongs to another user" in subprocess.check_output(command, user=65534, cwd="/", text=True)
+        assert laptop.variables["AWS_SECRET_ACCESS_KEY"] in subprocess.check_output(command, text=True)
 
 
 def test_all_three_work_without_a_quorum(laptop: Laptop) -> None:

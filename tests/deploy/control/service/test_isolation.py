@@ -70,6 +70,24 @@ def test_what_cannot_be_enforced_is_refused(tmp_path: Path) -> None:
         ClusterStore(ServiceSettings(data_directory=str(tmp_path / "service"), isolate_accounts=True))
 
 
+@as_root
+@pytest.mark.parametrize("prefix", ["base_prefix", "prefix"])
+@pytest.mark.parametrize("path", ["private/python", "private/to-public", "to-private"])
+def test_a_python_that_accounts_cannot_read_is_refused(prefix: str, path: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    with tempfile.TemporaryDirectory(dir="/tmp") as name:
+        (root := Path(name)).chmod(0o711)
+        (root / "private").mkdir(0o700)
+        (root / "private/python").mkdir(0o755)
+        (root / "private/to-public").symlink_to("/usr")
+        (root / "to-private").symlink_to("private/python")
+        monkeypatch.setattr("deploy.control.service.isolation._ROOT", Path("/usr"))
+        for each in ("base_prefix", "prefix"):
+            monkeypatch.setattr(sys, each, str(root / path) if each == prefix else "/usr")
+
+        with pytest.raises(ConfigError, match=rf"lacks CAP_|other users cannot enter {root}/private,"):
+            ClusterStore(ServiceSettings(data_directory=str(root / "service"), isolate_accounts=True))
+
+
 def test_the_broker_does_not_open_a_file_of_the_kernel(tmp_path: Path) -> None:
     """A process owns its uid_map, and becomes root if the service writes that for it."""
     service = Mock(**{"isolation.user_id.return_value": os.geteuid()})

@@ -17,11 +17,11 @@ def test_a_point_describes_only_its_interval() -> None:
     before = Counters(100, (7, 7, 7, 7), commits.buckets)
     for seconds in (0.002, 0.002, 0.002, 60):
         commits.observe(seconds)
-    after = Counters(110, (47, 37, 27, 12), commits.buckets)
+    after = Counters(110, (47, 37, 27, 12), commits.buckets, lock_waiting=1)
     history.add(before, after)
     history.add(after, after._replace(monotonic_seconds=115))
     # The median is the second of three values from 1 to 4 ms. A quantile beyond the last bound is that bound.
-    assert [astuple(point)[1:] for point in history.points] == [(4, 3, 2, 0.5, 3, 4), (0, 0, 0, 0, None, None)]
+    assert [astuple(point)[1:] for point in history.points] == [(4, 3, 2, 0.5, 3, 4, 1), (0, 0, 0, 0, None, None, 1)]
 
 
 def test_only_the_last_hour_is_kept() -> None:
