@@ -166,3 +166,20 @@ def test_the_data_moves_to_another_directory(operator: Operator) -> None:
     assert "join the fleet" not in operator.fleet("deploy")
     assert n3.run(f"runuser -u boreal -- cat {DIRECTORY}/host.key") == key
     assert SECRET in n3.run("boreal sql shop --plain -c 'TABLE t'")
+
+
+def test_a_host_returns_with_another_address(operator: Operator) -> None:
+    n1, inventory = operator.machines.all[0], operator.kept / "fleet.toml"
+    old, new = n1.address, "10.0.9.9"
+    n1.run(f"sed -i s/{old}/{new}/ /etc/systemd/network/10-host0.network; sync")
+    n1.power_off()
+    n1.address = new
+    n1.boot(operator.machines.base)
+
+    inventory.write_text(inventory.read_text().replace(f'"{old}"', f'"{new}"'))
+    assert "join the fleet" not in operator.fleet("deploy")
+    n1.run("until boreal status; do sleep 1; done")
+
+    # The other two have a quorum only if they reach each other at the new address.
+    operator.machines.all[1].power_off()
+    n1.run("until boreal sql shop -c 'CREATE TABLE IF NOT EXISTS moved ()'; do sleep 1; done")
