@@ -16,6 +16,7 @@ from hashlib import blake2b
 from itertools import zip_longest
 from operator import attrgetter
 from pathlib import Path
+from sys import getsizeof
 from typing import NamedTuple
 
 import msgspec
@@ -30,9 +31,9 @@ from journal.durable_files import replace_file
 STATEMENTS_MAX = 5000
 _EVICTION_COUNT = STATEMENTS_MAX // 20
 
-KNOWN_MAX = 5000
-KNOWN_CHARACTERS_MAX = 4000
-"""Limits of the caches from SQL text to entry: the number of texts in all of them, and the length of a text."""
+KNOWN_BYTES_MAX = 8 << 20
+KNOWN_CHARACTERS_MAX = 100_000
+"""Limits of the caches from SQL text to entry: the size of the texts in all of them, and the length of a text."""
 
 TOOL_MARKS = ("/* boreal console */ ", "/* boreal mcp */ ")
 """The only comments that entries keep. The console and the MCP server use them to leave out their own statements."""
@@ -138,7 +139,7 @@ class StatementStatistics:
     def __init__(self) -> None:
         self._times: dict[_Key, StatementTimings] = {}
         self._known: dict[tuple[int, int], dict[str, StatementTimings]] = {}
-        self._known_count = 0
+        self._known_bytes = 0
 
     def known(self, role: int, database: int) -> Mapping[str, StatementTimings]:
         """Return the cache of `times` for a role and database. It stays current, and has only open entries."""
@@ -155,26 +156,26 @@ class StatementStatistics:
             return times
 
         # The event loop must not scan a very long text. The entry has only its beginning anyway.
-        sql = sql[: LIFTED_CHARACTERS_MAX + 1]
         mark = next(filter(sql.startswith, TOOL_MARKS), "")
-        shape, _ = fingerprint(without_comments(sql[len(mark) :]), keeps_signs_and_casts=True)
-        key = _Key(role, database, normalized(sql, mark + shape))
+        sql = sql[: LIFTED_CHARACTERS_MAX + 1].removeprefix(mark)
+        shape, _ = fingerprint(without_comments(sql), keeps_signs_and_casts=True)
+        key = _Key(role, database, mark + normalized(sql, shape))
         if (times := self._times.get(key)) is None:
             if len(self._times) >= STATEMENTS_MAX:
                 self._evict()
             times = self._times[key] = StatementTimings(key.text)
 
-        if 0 < len(alias) <= KNOWN_CHARACTERS_MAX:
-            if self._known_count >= KNOWN_MAX:
+        if alias and len(alias) <= KNOWN_CHARACTERS_MAX:
+            if self._known_bytes >= KNOWN_BYTES_MAX:
                 self._forget_known()
             known[alias] = times
-            self._known_count += 1
+            self._known_bytes += getsizeof(alias)
         return times
 
     def _forget_known(self) -> None:
         for known in self._known.values():
             known.clear()
-        self._known_count = 0
+        self._known_bytes = 0
 
     def _evict(self) -> None:
         """Discard the least executed entries. A statement that was slow once must outlast a flood of unique texts."""

@@ -885,17 +885,7 @@ class Session(Client):
     # ── extended-query fast path ──────────────────────────────────────────────────────────────────────────────────────
 
     def run_extended_batch(self, body: bytes, described: bool, *, permitted: bool) -> bytes | None:
-        """Handle Bind, [Describe,] Execute and Sync in one call. Hot path of prepared statements.
-
-        Args:
-            body: The body of the Bind message.
-            described: Whether the batch includes Describe.
-            permitted: Whether the connection has already waited for this node to have the latest commits.
-
-        Returns:
-            The reply; b"" if it has been or will be sent separately; or None if the messages must be handled one by
-                one.
-        """
+        """Handle Bind, [Describe,] Execute and Sync in one call, as `session_contract.Session` specifies. Hot path."""
         began = perf_counter()
         if len(body) > TEXT_HERE_MAX:
             return None  # decoding the parameters may be slow
@@ -955,12 +945,11 @@ class Session(Client):
         prefix = batch.described if described else messages.BIND_COMPLETE
         read, written = meter.read, meter.written
         try:
-            runner = self.runner
-            state = runner.state
+            state = self.runner.state
             if transaction is None or transaction.snapshot != self.view.snapshot:
                 transaction = block.next_statement() if in_block or batch.has_side_effects else block.reader()
             if state.transaction is not transaction or state.constraints_deferred is not block.constraints.modes:
-                runner.prepare(transaction, values)
+                self.runner.prepare(transaction, values)
             else:
                 state.parameters = values
                 state.processed = 0
@@ -970,31 +959,20 @@ class Session(Client):
                 rows = batch.run(state)
             elif batch.is_short:
                 block.statement.begin()
-                rows = runner.write_short(batch.planned, state)
+                rows = self.runner.write_short(batch.planned, state)
             else:
                 block.statement.begin()
-                rows = runner.write_inline(batch.planned, state)
+                rows = self.runner.write_inline(batch.planned, state)
             reply = prefix + batch.encode(rows) if rows and batch.encode is not None else prefix
             tag = batch.tags[len(rows) if batch.counts_rows else state.processed]
             if replies.worker_side is not None:
                 replies.worker_side.answer(reply, tag, is_final=not batch.planned.writes)
             reply += tag
         except TimeSliceExceeded:
-            meter.seconds += perf_counter() - began
-            batch.was_long = True
-            if not in_block and block.transaction is not None and not block.transaction.must_propose:
-                # The general path retries a commit only if its statement has begun the transaction.
-                if block.transaction.locked_keys:
-                    block.transaction.release_locks(0)
-                block.forget_unused_transaction()
+            self._give_up_batch(batch, began, in_block=in_block)
             return None
         except BaseException as end:
-            reading = meter.seconds, read, written
-            meter.seconds += perf_counter() - began
-            replies.prefix = prefix
-            self._continue_as_task((batch.planned, batch.formats, False, prefix, batch.prepared), end, commits=True)
-            if self.timer is not None:
-                self.timer.resume(batch.prepared.sql, batch.prepared.alias, began, reading)
+            self._continue_batch_as_task(batch, prefix, end, began, (meter.seconds, read, written))
             return b""
         meter.seconds += (seconds := perf_counter() - began)  # Hot path: `Meter.start` and `Meter.stop`, inlined
         timings = batch.timings
@@ -1023,6 +1001,27 @@ class Session(Client):
         elif self.timer is not None:
             batch.timings = self.timer.count_inline(batch.prepared.sql, batch.prepared.alias, seconds, read, written)
         return reply
+
+    def _give_up_batch(self, batch: PreparedBatch, began: float, *, in_block: bool) -> None:
+        """Leave a statement that has proved too long for the fast path to the general one."""
+        self.meter.seconds += perf_counter() - began
+        batch.was_long = True
+        transaction = self.block.transaction
+        if not in_block and transaction is not None and not transaction.must_propose:
+            # The general path retries a commit only if its statement has begun the transaction.
+            if transaction.locked_keys:
+                transaction.release_locks(0)
+            self.block.forget_unused_transaction()
+
+    def _continue_batch_as_task(
+        self, batch: PreparedBatch, prefix: bytes, end: BaseException, began: float, reading: tuple[float, int, int]
+    ) -> None:
+        """Call `_continue_as_task` for the fast path. For `began` and `reading`, see `StatementTimer.resume`."""
+        self.meter.seconds += perf_counter() - began
+        self.replies.prefix = prefix
+        self._continue_as_task((batch.planned, batch.formats, False, prefix, batch.prepared), end, commits=True)
+        if self.timer is not None:
+            self.timer.resume(batch.prepared.sql, batch.prepared.alias, began, reading)
 
     def _run_control(self, batch: PreparedBatch, node: ast.Transaction, described: bool, began: float) -> bytes | None:
         """Run the fast path for BEGIN, COMMIT or ROLLBACK, which need neither a plan nor a snapshot."""

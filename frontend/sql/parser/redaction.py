@@ -15,12 +15,14 @@ _SECRETS = ("password", "secret", "token", "webhook", "crypt", "hmac", "digest")
 """Substrings that suggest that a statement's literals are secret. "crypt" also covers all of pgcrypto's ciphers."""
 
 _MARK = re.compile(r"\0.")
-_PARAMETER = re.compile(r"\$[0-9]")
-_LIKELY_LITERAL = re.compile(
-    r"""("[^"]*+"|--[^\n\r]*+|/\*.*?(?:\*/|\Z))|\b[eE]'(?>[^'\\]++|\\.|'')*+'?|'(?>[^']++|'')*+'?|\b[0-9][\w.]*+""",
+_LETTER = r"\w\x80-\U0010ffff"
+_LITERAL_OR_ALIKE = re.compile(
+    rf"""(?P<comment>/\*|--[^\n\r]*+)|(?P<name>"[^"]*+"?)|'(?>[^']++|'')*+'?|(?<![{_LETTER}$])"""
+    r"""(?:(?P<parameter>\$[0-9])|[0-9][\w.]*+|[eE]'(?>[^'\\]++|\\.|'(?>\s|--[^\n\r]*+)*+')*+'?"""
+    rf"""|(?P<code>(?i:do|as|plpgsql)\s++)?(?P<tag>\$[{_LETTER}]*+\$)(?P<body>.*?)(?:(?P=tag)|\Z))""",
     re.DOTALL,
 )
-"""Finds strings and numbers, also between dollar quotes. Group 1 is a quoted name or a comment, which is neither."""
+"""Finds literals, and what could be mistaken for one. `code` is a keyword that precedes the body of a routine."""
 _EXECUTE = re.compile(r"\bexecute\s++[^\s(]++\s*+\(", re.IGNORECASE)
 _TOKEN = re.compile(
     r"""(?P<blank>(?>\s|--[^\n\r]*+)++)|(?P<comment>/\*)"""
@@ -60,10 +62,38 @@ def normalized(sql: str, key: str) -> str:
         return truncated("".join(_tokens(sql, keeps_literals=False)), TEXT_CHARACTERS_MAX)
 
     # A text that the plan cache cannot lift would otherwise get an entry for each set of values.
-    if "\0" not in key and not _PARAMETER.search(key):
-        key = _LIKELY_LITERAL.sub(lambda found: found[1] or "\0s", key)
+    if "\0" not in key:
+        key = _with_marks(key) or key
     numbers = count(1)
     return truncated(_MARK.sub(lambda _: f"${next(numbers)}", key), TEXT_CHARACTERS_MAX)
+
+
+def _with_marks(sql: str, *, is_body: bool = False) -> str:
+    """Return a statement without comments and with a marker for each literal, or "" if it has parameters.
+
+    The body of a routine keeps its code. The result ends somewhere after the part that `normalized` shows.
+    """
+    text, offset = "", 0
+    while match := _LITERAL_OR_ALIKE.search(sql, offset):
+        text += sql[offset : match.start()]
+        offset = match.end()
+        if match["parameter"] and not is_body:
+            return ""
+        if match["parameter"] or match["name"]:
+            text += match[0]
+        elif match["comment"]:
+            text += " "
+            depth = int(match[0] == "/*")
+            while depth and (mark := _COMMENT_MARK.search(sql, offset)):
+                offset, depth = mark.end(), depth + (1 if mark[0] == "/*" else -1)
+            offset = len(sql) if depth else offset
+        elif match["code"] and not is_body:
+            text += match["code"] + match["tag"] + _with_marks(match["body"], is_body=True) + match["tag"]
+        else:
+            text += (match["code"] or "") + "\0s"
+        if len(text) > TEXT_CHARACTERS_MAX:
+            return text
+    return text + sql[offset:]
 
 
 def without_values(sql: str) -> str:

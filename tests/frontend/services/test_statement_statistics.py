@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 import random
+import sys
 from collections.abc import Iterator
 from statistics import pstdev
 
@@ -51,7 +52,7 @@ def test_statements_that_differ_only_in_literals_share_an_entry(server: Server) 
             ("select id from t where id = $1", 3, True, False),
             ("select pg_sleep($1)", 1, True, True),
         ]
-        observer.execute("select pg_stat_statements_reset()")
+        assert observer.execute("select pg_stat_statements_reset()").fetchone() == ("",)  # void, which is not NULL
         assert observer.execute("select count(*) from pg_stat_statements").fetchone() == (0,)
 
 
@@ -178,6 +179,53 @@ def test_texts_that_the_plan_cache_cannot_lift_lose_their_values_too(sql: str, s
     (row,) = statistics.rows()
     assert row.calls == 2
     assert row.text.startswith(shown)
+
+
+LITERALS = [
+    "'mona'", "'$2b$12$mona'", "E'\\' $5 mona'", "E'a'\n'\\' mona'", "'\\'", "'/* mona'", "'$$ mona'",
+    "$$mona$$", "$é$ $$ mona$é$", "$$it's mona$$", '$$5" mona$$', "$$-- mona$$", "$$a$'b' mona$$", "$$mona $1$$",
+]  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("sql", "shown"),
+    [
+        ("select {0}, 'mona'; select 7", "select $1, $2; select $3"),
+        ('select a$1, b$$, "it\'s $1", {0}, 7', 'select a$1, b$$, "it\'s $1", $1, $2'),
+        ("select /* /* $1 */ it's mona */ {0}, -- it's\n7", "select $1, $2"),
+        ("do $do$ begin perform f({0}, 7); end $do$", "do $do$ begin perform f($1, $2); end $do$"),
+        ("create function f(int) as $f$ select $1, {0} $f$", "create function f(int) as $f$ select $1, $1 $f$"),
+        ("insert into t values (" + "{0}, " * 5000, "insert into t values ($1, $2, $3, "),
+    ],
+    ids=["several statements", "names", "comments", "block", "function", "long"],
+)
+def test_no_form_of_literal_is_kept_in_a_text_without_parameters(sql: str, shown: str) -> None:
+    for literal in LITERALS:
+        text = StatementStatistics().times(1, 2, sql.format(literal)).text
+        assert " ".join(text.split()).startswith(shown), literal
+        assert "mona" not in text, literal
+
+
+@pytest.mark.parametrize("sql", ["select a", "select 1", "select $1", "select 1; select 2", "select password"])
+def test_the_mark_of_a_tool_is_kept(sql: str) -> None:
+    for mark in statement_statistics.TOOL_MARKS:
+        assert StatementStatistics().times(1, 2, mark + sql).text.startswith(f"{mark}select")
+
+
+@pytest.mark.parametrize("length", [100, 5000, 50_000])
+def test_a_repeated_text_is_scanned_only_once(length: int) -> None:
+    statistics, sql = StatementStatistics(), f"select {'a' * length} from t where id = $1"
+    times = statistics.times(1, 2, sql)
+    assert statistics.known(1, 2)[sql] is times
+
+
+@pytest.mark.parametrize("length", [10, 5000])
+def test_the_cache_of_texts_is_bounded(monkeypatch: pytest.MonkeyPatch, length: int) -> None:
+    monkeypatch.setattr(statement_statistics, "KNOWN_BYTES_MAX", 50_000)
+    statistics = StatementStatistics()
+    for number in range(500):
+        statistics.times(1, 2, f"select '{number:{length}}'")
+        assert sum(map(sys.getsizeof, statistics.known(1, 2))) <= 50_000 + 2 * length + 100
 
 
 def test_statistics_cover_all_executions() -> None:

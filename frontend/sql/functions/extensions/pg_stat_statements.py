@@ -65,12 +65,13 @@ def merged(rows: list[StatementRow]) -> Iterator[StatementRow]:
 
 
 @scalar("pg_stat_statements.pg_stat_statements_reset()", context=True)
-def reset_all(context: Context) -> None:
-    reset(context, 0, 0, 0)
+def reset_all(context: Context) -> str:
+    return reset(context, 0, 0, 0)
 
 
 @scalar("pg_stat_statements.pg_stat_statements_reset(oid,oid,int8)", context=True)
-def reset(context: Context, role: int, database: int, number: int) -> None:
+def reset(context: Context, role: int, database: int, number: int) -> str:
     if not context.principal.is_superuser:
         raise SqlError("42501", "permission denied for function pg_stat_statements_reset")
     context.system.reset_statements(role, database, number)
+    return ""
