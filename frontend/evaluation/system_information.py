@@ -7,7 +7,7 @@ fetched only when a relation that shows it is read.
 from __future__ import annotations
 
 import enum
-from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple, Protocol, TypeVar
 
@@ -671,8 +671,11 @@ class SystemInformation(Protocol):
     def locks(self, process_id: int = 0) -> Iterable[LockRow]:
         """Return the locks that the cluster's sessions hold or are waiting for. It works like `activity`."""
 
-    def own_wait(self) -> tuple[LockRow, list[int]] | None:
-        """Return the lock that this session awaits and the process IDs that block it, or None if it awaits none."""
+    def describe_own_wait(self, done: Callable[[LockRow, list[int]], None]) -> None:
+        """Call `done` with the lock that this session awaits, if any, and the process IDs that block it.
+
+        This does not wait. In a cluster, `done` is called from the event loop when the other nodes have answered.
+        """
 
     def blocking(self, process_id: int) -> list[int]:
         """Return the process IDs of the sessions that block the given session."""

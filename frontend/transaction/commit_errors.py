@@ -12,7 +12,7 @@ from journal.event import OVER_QUOTA, Outcome, Verdict
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import FIRST_USER_STORAGE_ID, Index, Table
 from storage.encoding import keys
-from storage.encoding.rows import table_decoder
+from storage.encoding.rows import row_encoder, table_decoder
 from storage.waiting import ReadFailed, WouldBlock
 
 if TYPE_CHECKING:
@@ -45,6 +45,12 @@ class ConflictKey(NamedTuple):
     columns: tuple[int, ...]
     values: tuple[Any, ...] | None
     catalog: Catalog | None = None
+
+    def stored_values(self) -> bytes:
+        """Return `values` as a stored row of the key's columns, or b"" if they are not available."""
+        if self.table is None or self.values is None:
+            return b""
+        return row_encoder([self.table.columns[number - 1] for number in self.columns])(self.values)
 
 
 def verdict_error(

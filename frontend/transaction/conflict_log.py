@@ -16,7 +16,7 @@ from journal.event import Provenance
 CONFLICTS_MAX = 1000
 WINNERS_MAX = 10 * CONFLICTS_MAX
 KEY_BYTES_MAX = 1000
-"""The size of the largest key whose column values are kept in the log."""
+"""The size up to which the log keeps the values of a key's columns. They can be far longer than the storage key."""
 
 
 @dataclass(slots=True)
@@ -64,9 +64,9 @@ class ConflictLog:
         self.winners: dict[int, Provenance] = {}
         self.latest: deque[Conflict] = deque(maxlen=CONFLICTS_MAX)
 
-    def note(self, conflict: Conflict, key: bytes) -> None:
-        """Record a conflict. `key` is the storage key from the verdict; the values of a very long key are dropped."""
-        if conflict.lost is not None and len(key) > KEY_BYTES_MAX:
+    def note(self, conflict: Conflict) -> None:
+        """Record a conflict, without the values of its key if they are very long."""
+        if conflict.lost is not None and len(conflict.lost.stored_values()) > KEY_BYTES_MAX:
             conflict.lost = conflict.lost._replace(values=None)
         self.latest.append(conflict)
 

@@ -6,6 +6,7 @@ expected results are PostgreSQL's for the sessions of one server. The last tests
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
@@ -159,6 +160,48 @@ def test_conflicts_of_the_other_region_are_listed_with_its_keys(sessions: Sessio
     assert rows(sessions.far, IN_WORKER + listed) == rows(sessions.far, listed) == expected
     with connect(far, "guest") as guest:
         assert not rows(guest, listed)
+
+
+@pytest.mark.parametrize(
+    ("type_name", "padded"),
+    [("bpchar", "'a' || repeat(' ', 5000)"), ("numeric", "round(1, 2000)"), ("text", "repeat('a', 2000)")],
+)
+def test_conflicts_keep_no_large_values_even_if_their_keys_are_short(
+    sessions: Sessions, type_name: str, padded: str
+) -> None:
+    """Otherwise any user could make a node's report too large to be sent."""
+    table = f"padded_{type_name}"
+    sessions.near.execute(
+        f"CREATE TABLE {table} (id {type_name} PRIMARY KEY, v int); INSERT INTO {table} VALUES ({padded}, 0)".encode()
+    )
+    sessions.near.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; TABLE t")
+    sessions.far.execute(f"UPDATE {table} SET v = 1".encode())
+    with pytest.raises(errors.SerializationFailure):
+        sessions.near.execute(f"UPDATE {table} SET v = 2; COMMIT".encode())
+    assert rows(sessions.far, f"SELECT key FROM sys.conflicts WHERE \"table\" = '{table}'") == [(None,)]
+
+
+def test_a_logged_lock_wait_does_not_wait_for_a_silent_node(cluster: LocalCluster, sessions: Sessions) -> None:
+    """The nodes of this cluster would wait for the paused one for longer than the test may take."""
+    sessions.observer.execute("SELECT pg_advisory_lock(8)")
+    sessions.far.execute("SET log_lock_waits = on; SET deadlock_timeout = 1; SET lock_timeout = 300")
+    sessions.far.execute("BEGIN ISOLATION LEVEL REPEATABLE READ; TABLE pg_database")
+    cluster.pause(sessions.nodes[0].name)
+    try:
+        with pytest.raises(errors.LockNotAvailable):
+            sessions.far.execute("SELECT pg_advisory_lock(8)")
+    finally:
+        cluster.resume(sessions.nodes[0].name)
+
+
+def test_the_log_names_a_lock_holder_in_the_other_region(cluster: LocalCluster, sessions: Sessions) -> None:
+    sessions.far.execute("SET log_lock_waits = on; SET deadlock_timeout = 500")
+    sessions.near.execute(f"BEGIN; {ADD}".encode())
+    waiting, log = sessions.blocked(sessions.far, ADD), cluster.log(sessions.nodes[1].name)
+    line = rf"process {sessions.far.info.backend_pid} still waiting .* behind: {sessions.near.info.backend_pid}\n"
+    eventually(lambda: bool(re.search(line, log.read_text())), 120)
+    sessions.near.execute("COMMIT")
+    waiting.result()
 
 
 def test_a_query_about_the_own_session_asks_no_other_node(cluster: LocalCluster, sessions: Sessions) -> None:

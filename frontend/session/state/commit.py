@@ -348,7 +348,7 @@ class SessionCommit:
             conflict = Conflict(
                 *seen, catalog.database_oid, relation, lost, isolation, txid, self._provenance, verdict.winner
             )
-            services.committer.conflicts.note(conflict, verdict.key)
+            services.committer.conflicts.note(conflict)
         duplicate = None
         if lost is not None and transaction is not None and self._is_duplicate(transaction, verdict.key):
             duplicate = late_duplicate(lost, verdict.key, block.session.context)

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import logging
 import time
+from functools import partial
 from typing import TYPE_CHECKING, Literal
 
 from frontend.errors import SqlError
@@ -73,7 +74,7 @@ class LockWait:
             raise SqlError("55P03", "canceling statement due to lock timeout")
         if now >= self._log_at:
             self._log_at = _NEVER
-            self._log_waiting()
+            self._context.system.describe_own_wait(partial(self._log_waiting, self._began))
         return min(self._deadline, self._log_at) - now
 
     def end(self, *, is_granted: bool) -> None:
@@ -92,16 +93,16 @@ class LockWait:
     def _waited_ms(self) -> float:
         return (time.monotonic() - self._began) * 1000
 
-    def _log_waiting(self) -> None:
-        if (wait := self._context.system.own_wait()) is None:
-            return  # the lock has just been granted
-        self._lock, blocking = _name(wait[0]), ", ".join(map(str, wait[1]))
+    def _log_waiting(self, began: float, lock: LockRow, blocking: list[int]) -> None:
+        if not self.kind or began != self._began:
+            return  # the wait has ended before the other nodes answered
+        self._lock = _name(lock)
         logger.info(
             "process %d still waiting for %s after %.3f ms, behind: %s",
             self._process_id,
             self._lock,
             self._waited_ms,
-            blocking,
+            ", ".join(map(str, blocking)),
         )
 
 

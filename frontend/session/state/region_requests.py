@@ -8,9 +8,11 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+import msgspec
+
 from frontend.services.region import ANSWER_SECONDS_MAX
 from frontend.transaction.region_waits import REQUEST, timed_as
-from journal.channel import Body, Channel, Kind, Reply, Result
+from journal.channel import Body, Channel, Kind, Reply, Result, encode
 
 if TYPE_CHECKING:
     from frontend.services.node_state import Services
@@ -21,6 +23,9 @@ REUSE_SECONDS = 1.0
 
 BACKLOG_BYTES_MAX = 8 << 20
 """A node sends no report on a link that has this much unsent. The locks share the link, which must not overflow."""
+
+REPORT_BYTES_MAX = 32 << 20
+"""A node sends no larger report. With the backlog, it stays below the sizes at which a link closes."""
 
 SESSIONS_LEFT_OUT = "Its sessions and their locks are left out."
 
@@ -38,7 +43,8 @@ def serve_report[Body, Result](services: Services, kind: Kind[Body, Result], rep
     """Answer one kind of request of `ClusterReports` with the result of `report`."""
 
     def answer(link: Channel, body: Body, reply: Reply) -> None:
-        reply(report(body) if link.unsent_bytes < BACKLOG_BYTES_MAX else None)
+        encoded = encode(report(body) if link.unsent_bytes < BACKLOG_BYTES_MAX else None)
+        reply(msgspec.Raw(encoded) if len(encoded) <= REPORT_BYTES_MAX else None)
 
     services.region.serve(kind, answer)
 
@@ -71,12 +77,12 @@ class ClusterReports:
         self._request(kind, body)
 
     def replies[Body: Hashable, Result](
-        self, kind: Kind[Body, Result], body: Body, detail: str | None = SESSIONS_LEFT_OUT
+        self, kind: Kind[Body, Result], body: Body, detail: str = SESSIONS_LEFT_OUT
     ) -> dict[str, Result]:
         """Return the replies to a request by node name. The caller must not change them.
 
         Args:
-            detail: That of the warning about each node that has not replied, or None for no warning.
+            detail: That of the warning about each node that has not replied.
 
         Raises:
             SqlError: The statement was canceled or timed out.
@@ -92,7 +98,7 @@ class ClusterReports:
                 request.is_awaited = False
 
         missed = request.expected - request.replies.keys() - client.services.region.left_at.keys()
-        if missed and detail is not None:
+        if missed:
             warn_about(client, missed, detail)
         return request.replies
 

@@ -321,9 +321,7 @@ class StatementRetry:
             if not waiter.is_granted:
                 yield seconds
             while not waiter.is_granted:
-                seconds = lock_wait.pause()  # logging the wait may suspend the task, and consume the wake-up
-                if not waiter.is_granted:
-                    yield seconds
+                yield lock_wait.pause()
         finally:
             lock_wait.end(is_granted=waiter.is_granted)
             if not waiter.is_granted:

@@ -17,7 +17,7 @@ from frontend.transaction.conflict_log import Conflict, NodeConflicts
 from journal.channel import Kind
 from journal.event import Provenance
 from storage.catalog.objects import Table
-from storage.encoding.rows import row_encoder, table_decoder
+from storage.encoding.rows import table_decoder
 
 if TYPE_CHECKING:
     from frontend.services.node_state import Services
@@ -133,8 +133,7 @@ def conflicts(client: Client, others: ReportedConflicts) -> list[NodeConflicts]:
 def _sent(conflict: Conflict) -> _SentConflict:
     lost, types, values = conflict.lost, tuple[int, ...](), b""
     if lost is not None and lost.table is not None and lost.values is not None:
-        columns = [lost.table.columns[number - 1] for number in lost.columns]
-        types, values = tuple([column.type for column in columns]), row_encoder(columns)(lost.values)
+        types, values = tuple([lost.table.columns[number - 1].type for number in lost.columns]), lost.stored_values()
     return _SentConflict(
         conflict.occurred_at, conflict.seen_ts, conflict.relation, conflict.isolation, conflict.txid,
         conflict.provenance, conflict.winner, None if lost is None else lost.columns, types, values,

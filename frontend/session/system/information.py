@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Generator, Iterator, Mapping
+from collections.abc import Callable, Generator, Iterator, Mapping
 from contextlib import closing
 from functools import partial
 from pathlib import Path
@@ -477,9 +477,9 @@ class SessionInformation:
         """Return the rows of pg_locks: all granted and awaited locks."""
         return pg_locks.lock_rows(self._client, self._reports, process_id)
 
-    def own_wait(self) -> tuple[LockRow, list[int]] | None:
-        """Return the lock that this session awaits and the process IDs that block it, or None if it awaits none."""
-        return pg_locks.own_wait(self._client, self._reports)
+    def describe_own_wait(self, done: Callable[[LockRow, list[int]], None]) -> None:
+        """Call `done`, now or later, with the lock that this session awaits, if any, and the process IDs ahead."""
+        pg_locks.describe_own_wait(self._client, done)
 
     @runs_in_node
     def blocking(self, process_id: int) -> list[int]:

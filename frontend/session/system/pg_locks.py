@@ -6,7 +6,7 @@ include the waits of other nodes' sessions for its sessions (`frontend.locks.tok
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -16,9 +16,10 @@ from frontend.evaluation.system_information import LockRow
 from frontend.locks.modes import PG_LOCKS_NAMES, ROW_EXCLUSIVE
 from frontend.locks.table import FIRST_ADVISORY_KEY, LockOwner, LockTable, Waiter
 from frontend.locks.token_table import OrderedWaiter, RemoteOwner
+from frontend.services.region import ANSWER_SECONDS_MAX
 from frontend.session.state.advisory_locks import advisory_fields
 from frontend.session.state.client import Client, clients_of
-from frontend.session.state.region_requests import ClusterReports, serve_report, warn_about
+from frontend.session.state.region_requests import ClusterReports, all_nodes, serve_report, warn_about
 from frontend.session.system.activity import ACTIVITY, is_own_process
 from journal.channel import Kind
 
@@ -109,15 +110,17 @@ def blocking(client: Client, reports: ClusterReports, process_id: int) -> list[i
     return sorted(set(_node_blocking(client.services, process_id)).union(*others))
 
 
-def own_wait(client: Client, reports: ClusterReports) -> tuple[LockRow, list[int]] | None:
-    """Implement `SystemInformation.own_wait`. It is for the server's log, so the client gets no warning."""
-    process_id = client.connection.startup.process_id
-    reports.forget()
-    others = reports.replies(_LOCKS, True, None).values()
-    rows = _with_current_ids([*_node_rows(client.services), *[row for node in others for row in node.rows]])
-    awaited = next((row for row in rows if row.process_id == process_id and not row.granted), None)
-    ahead = set(_node_blocking(client.services, process_id)).union(*[node.blocking(process_id) for node in others])
-    return None if awaited is None else (awaited, sorted(ahead))
+def describe_own_wait(client: Client, done: Callable[[LockRow, list[int]], None]) -> None:
+    """Implement `SystemInformation.describe_own_wait`. It is for the server's log, so the client gets no warning."""
+    services, process_id = client.services, client.connection.startup.process_id
+    own_rows, own_ahead = [*_node_rows(services)], _node_blocking(services, process_id)
+
+    def describe(others: dict[str, NodeLocks]) -> None:
+        rows = _with_current_ids([*own_rows, *[row for node in others.values() for row in node.rows]])
+        if awaited := next((row for row in rows if row.process_id == process_id and not row.granted), None):
+            done(awaited, sorted(set(own_ahead).union(*[node.blocking(process_id) for node in others.values()])))
+
+    services.region.ask_all(_LOCKS, True, describe, seconds_max=ANSWER_SECONDS_MAX, among=all_nodes(client))
 
 
 def _is_running_here(services: Services, process_id: int) -> bool:
@@ -136,7 +139,9 @@ def _with_current_ids(rows: list[LockRow]) -> list[LockRow]:
     held = sorted([(row.transactionid, row.process_id) for row in rows if row.transactionid and row.granted])
     newest = {process_id: txid for txid, process_id in held}
     shown = {txid: newest[process_id] & _XID_MASK for txid, process_id in held}
-    renumbered = [row._replace(transactionid=shown[row.transactionid]) for row in rows if row.transactionid]
+    renumbered = [  # The holder's own row may be beyond `ROWS_MAX`.
+        row._replace(transactionid=shown.get(txid, txid & _XID_MASK)) for row in rows if (txid := row.transactionid)
+    ]
     return [row for row in rows if not row.transactionid] + [*dict.fromkeys(renumbered)]
 
 

@@ -340,7 +340,7 @@ class TestSession:
     def locks(self, process_id: int = 0) -> Iterable[LockRow]:
         return []
 
-    def own_wait(self) -> None:
+    def describe_own_wait(self, done: object) -> None:
         return None
 
     def started_us(self) -> int:
