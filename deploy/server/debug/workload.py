@@ -14,6 +14,7 @@ from frontend.sql.parser.redaction import without_values
 if TYPE_CHECKING:
     from frontend.evaluation.system_information import SessionRow
     from frontend.services.node_state import Services
+    from frontend.session.state.client import Client
 
 ROWS_MAX = 30
 TEXT_CHARACTERS_MAX = 500
@@ -30,7 +31,7 @@ def describe_workload(services: Services) -> str:
         began_us = session.query_start if session.state == "active" else None
         return (now_us - (session.transaction_start or began_us or now_us)) / 1e6
 
-    sessions = [session_row(client, is_asking=False) for client in clients_of(services)]
+    sessions = [*map(_session, clients_of(services))]
     lines = [f"──── {len(sessions)} session(s): process ID, seconds in transaction, state, latest statement"]
     for each in nlargest(ROWS_MAX, sessions, key=age_seconds):
         state = f"waiting for a lock ({each.lock_awaited})" if each.lock_awaited else each.state
@@ -41,6 +42,14 @@ def describe_workload(services: Services) -> str:
         times = f"{row.total_ms:12.1f} {row.max_ms:10.1f} {sum(row.region_waits_ms):10.1f}"
         lines.append(f"{row.calls:10} {times}  {_shown(row.text)}")
     return "\n".join(lines)
+
+
+def _session(client: Client) -> SessionRow:
+    """Describe a session. In an invalid statement a value may look like a name, as after an unescaped quote."""
+    row = session_row(client, is_asking=False)
+    if client.invalid_sql_hash is not None and client.invalid_sql_hash == hash(row.query):
+        row.query = "(an invalid statement)"
+    return row
 
 
 def _shown(sql: str) -> str:

@@ -1056,6 +1056,8 @@ class Session(Client):
         """Clean up after an error: mark a transaction block as failed, or roll back an implicit transaction."""
         self.meter.stop()
         note_error(self, error)
+        if error.sqlstate.startswith("42"):
+            self.invalid_sql_hash = hash(self.current_sql)
         self.tasks.abandon()
         self.context.firing.clear()  # A cancel request can interrupt the code that maintains it.
         if self.timer is not None:

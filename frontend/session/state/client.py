@@ -55,14 +55,16 @@ class Client:
         sender: The WAL sender while the session streams logical replication, or None.
         timer: Measures statement durations; None if they are neither logged nor tracked.
         current_sql: Text of the current or most recent statement.
+        invalid_sql_hash: The hash of the last text that failed with an error of class 42, such as a syntax error.
         started_us, state_changed_us: Microseconds since 2000-01-01 UTC.
         missed_nodes: The start time of the last statement that was warned about other nodes, and their names.
     """
 
     __slots__ = (
-        "__weakref__", "block", "connection", "context", "copy_input", "current_sql", "services", "inbox", "limits",
-        "lock_wait", "locks", "meter", "missed_nodes", "portals", "replies", "runner", "sender", "settings", "slots",
-        "started_us", "state_changed_us", "statements", "tasks", "throttle", "timer", "view", "workers",
+        "__weakref__", "block", "connection", "context", "copy_input", "current_sql", "services", "inbox",
+        "invalid_sql_hash", "limits", "lock_wait", "locks", "meter", "missed_nodes", "portals", "replies", "runner",
+        "sender", "settings", "slots", "started_us", "state_changed_us", "statements", "tasks", "throttle", "timer",
+        "view", "workers",
     )  # fmt: skip
 
     tasks_class = TaskRunner
@@ -107,6 +109,7 @@ class Client:
         self.copy_input: CopyInput | None = None
         self.timer: Timer | None = None
         self.current_sql = ""
+        self.invalid_sql_hash: int | None = None
         self.missed_nodes: tuple[int, frozenset[str]] = 0, frozenset()
         self.started_us = self.state_changed_us = postgres_now()
 

@@ -2,9 +2,15 @@
 
 from __future__ import annotations
 
+import re
+from itertools import product
+
+import psycopg
 import pytest
 
+from deploy.server.admin.api import fetch_workload
 from deploy.server.debug.workload import TEXT_CHARACTERS_MAX, _shown
+from tests.server import Server
 
 
 @pytest.mark.parametrize(
@@ -21,3 +27,14 @@ from deploy.server.debug.workload import TEXT_CHARACTERS_MAX, _shown
 )
 def test_statements_have_no_values(sql: str, shown: str) -> None:
     assert _shown(sql) == shown
+
+
+def test_an_invalid_statement_is_left_out_because_its_values_may_look_like_names() -> None:
+    invalid = [b"SELECT 'd'mona'", b'SELECT "mona"', b"SELECT mona", b"SELECT 1; SELECT 'a' || mona", b"mona"]
+    with Server() as server, server.connect() as connection:
+        for sql, is_prepared in product(invalid, (False, True)):
+            with pytest.raises(psycopg.ProgrammingError):
+                connection.execute(sql, prepare=is_prepared)
+            assert b"mona" not in fetch_workload(server.data), sql
+        connection.execute("SELECT 'mona' AS valid")
+        assert re.search("idle +SELECT … AS valid", fetch_workload(server.data).decode())
