@@ -23,7 +23,7 @@ from deploy.control.fleet.commands import ROTATE, ROTATION_STAGE, START_ROTATION
 from deploy.control.fleet.context import HostContext
 from deploy.control.fleet.host_keys import HostKey, fingerprint
 from deploy.control.fleet.links import Unavailable
-from deploy.control.fleet.origins import ORIGINS, doubted, release_keys
+from deploy.control.fleet.origins import ORIGINS, Origin, doubted, release_keys
 from deploy.control.fleet.state import ADMISSIONS, ROTATION_KEY, Changes, Rotation, State
 from deploy.control.service.audit import record_action
 from deploy.control.service.fleet_keys import KEY_BYTES, key_id
@@ -150,8 +150,9 @@ class KeyRotation:
             changes["key", renewed.id] = replace(renewed, generation=len(keys.all))
             if origin := state.read(ORIGINS).get(old.id):
                 changes[ORIGINS.name, renewed.id] = origin
-        if chosen is not None:
+        if successor is not None and chosen is not None:
             changes["key", chosen.id] = replace(chosen, generation=len(keys.all))
+            changes[ORIGINS.name, chosen.id] = Origin("", "", access_key=successor.caller)
 
         for name in absent(state):
             changes |= removal(state, name)

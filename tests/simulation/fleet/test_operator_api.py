@@ -25,10 +25,12 @@ from deploy.control.fleet.commands import (
     OPERATOR_REQUESTS,
     PUBLISH,
     RESTART,
+    START_ROTATION,
     STATUS,
     TOKEN,
     NewKey,
     OnBehalf,
+    Successor,
 )
 from deploy.control.fleet.links import Unavailable
 from deploy.control.fleet.status import StatusJudge
@@ -36,7 +38,7 @@ from deploy.control.service.client import HostAddress, ServiceError, hosts_varia
 from deploy.control.service.settings import HOST_NAME_FILE_NAME, ServiceSettings
 from deploy.server.client_environment import key_variables
 from deploy.tools.cli.fleet_admin import fleet_admin
-from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT, OPERATOR_ACTION, AccessKey, Trust
+from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT, OPERATOR_ACTION, AccessKey, Trust, new_credentials
 from tests.simulation.fleet import faults
 from tests.simulation.fleet.fleet import EAST, OHIO, REGIONS, WAN_SECONDS, WEST
 from tests.simulation.fleet.launcher import simulated
@@ -306,6 +308,20 @@ def test_what_a_revoked_operators_key_has_obtained_does_not_last() -> None:
         boreal("fleet", "rotate", "--data", fleet.data(0))
         boreal("fleet", "rotate", "--finish", "--yes", "--data", fleet.data(0))
         assert "fleet confirm" not in str(fleet.status().warnings)
+
+
+@simulated
+def test_the_successor_of_a_revoked_key_is_doubted() -> None:
+    with deployed(*REGIONS) as fleet:
+        source(fleet)
+        stolen = fleet.services[0].keys.create("ada", actions=[OPERATOR_ACTION])
+        fleet.host(0).ask(PUBLISH, True)
+        os.environ.update(key_variables(stolen))
+        fleet_admin(None).ask(START_ROTATION, successor := Successor(*new_credentials()))
+        assert "fleet confirm" not in str(fleet.status().warnings)
+
+        boreal("auth", "access-key", "revoke", stolen.id, "--data", fleet.data(0))
+        until(lambda: f"fleet confirm {successor.key_id}" in str(fleet.status().warnings))
 
 
 def add_host_with(fleet: Fleet, token: str) -> str:
