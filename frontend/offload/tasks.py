@@ -148,6 +148,7 @@ class TaskRunner:
 
     Attributes:
         deadline: The perf_counter() time at which the running statement times out, or 0.0 for no timeout.
+        ended_at: The perf_counter() time at which the last task ended, or 0.0.
         uninterruptible: Whether a commit has been proposed, so that cancel requests and timeouts are ignored.
         meter: Receives the CPU time of each slice.
         is_attempting: A message handler is making the first attempt of a statement that calls routines.
@@ -158,7 +159,7 @@ class TaskRunner:
     __slots__ = (
         "_cancelled", "_connection", "_parked", "_paused_mid_slice", "_reading", "_scheduled", "_slice_end",
         "_stack", "_suspended", "_task", "_woken", "deadline", "meter", "node_waits", "_thrown",
-        "_instead", "grown_bytes", "is_attempting", "uninterruptible",
+        "_instead", "ended_at", "grown_bytes", "is_attempting", "uninterruptible",
     )  # fmt: skip
 
     def __init__(self, connection: Connection, meter: Meter = UNMETERED) -> None:
@@ -175,7 +176,7 @@ class TaskRunner:
         self._scheduled: Any = None
         self._slice_end = 0.0
         self._cancelled: SqlError | None = None
-        self.deadline = 0.0
+        self.deadline = self.ended_at = 0.0
         self.node_waits = self.grown_bytes = 0
         self.is_attempting = False
         self.uninterruptible = False
@@ -547,7 +548,7 @@ class TaskRunner:
             self._connection.suspend()
 
     def _finish(self, error: SqlError | None) -> None:
-        self._task = None
+        self._task, self.ended_at = None, perf_counter()
         self.uninterruptible = self._woken = False
         if self._suspended:
             self._suspended = False

@@ -28,8 +28,7 @@ def describe_workload(services: Services) -> str:
     now_us = postgres_now()
 
     def age_seconds(session: SessionRow) -> float:
-        began_us = session.query_start if session.state == "active" else None
-        return (now_us - (session.transaction_start or began_us or now_us)) / 1e6
+        return (now_us - (session.transaction_start or now_us)) / 1e6
 
     sessions = [*map(_session, clients_of(services))]
     lines = [f"──── {len(sessions)} session(s): process ID, seconds in transaction, state, latest statement"]

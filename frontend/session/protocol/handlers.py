@@ -47,7 +47,6 @@ from frontend.session.protocol.statement_timer import LOG_MIN_DURATION_STATEMENT
 from frontend.session.state import as_of, identity, initial_settings, strict
 from frontend.session.state.block_state import ENDED, FAILED, OPEN
 from frontend.session.state.client import Client
-from frontend.session.state.clock import postgres_now
 from frontend.session.state.portals import Portal
 from frontend.session.state.prepared import (
     LONG,
@@ -320,12 +319,11 @@ class Session(Client):
         if self.replies.worker_side is not None:
             self.replies.worker_side.finish(MustRetry() if isinstance(end, MustWait) else end)
         self.meter.stop()
-        if (worker := offloaded_to(end)) is not None:
-            self.state_changed_us = postgres_now()
-        elif not (isinstance(end, _WAITS) or self._may_be_outdated(end)):
-            raise end
-        elif isinstance(end, WouldBlock) and statement[0].has_side_effects:
-            self.block.statement.undo()
+        if (worker := offloaded_to(end)) is None:
+            if not (isinstance(end, _WAITS) or self._may_be_outdated(end)):
+                raise end
+            if isinstance(end, WouldBlock) and statement[0].has_side_effects:
+                self.block.statement.undo()
         if not statement[0].has_side_effects and self.block.transaction is not None:
             self.block.statement.begin()  # An inline read has set no mark, so a retry would undo the statement before.
         if not has_waited:
@@ -494,7 +492,8 @@ class Session(Client):
 
         # A query that differs from an earlier one only in its literals has a cached plan. If that is inline, it runs
         # here without a task, unless the transaction has failed, the schema has changed, or the role must be throttled.
-        planner, meter, began = self.services.planner, self.meter, perf_counter()
+        planner, meter = self.services.planner, self.meter
+        began = self.statement_began = perf_counter()
         key, literals = fingerprint(sql) if len(sql) > _CONTROL_CHARACTERS_MAX else ("", None)
         if literals is not None and (lifted := planner.cached_lifted(self.context, key, literals)) is not None:
             planned = lifted.planned
@@ -537,7 +536,7 @@ class Session(Client):
         """Run a statement as a task. `alias` is its plan cache key, if that is known."""
         if self.timer is not None:
             self.timer.begin(sql, alias)
-        self.state_changed_us = postgres_now()
+        self.statement_began = perf_counter()
         self.tasks.start(task)
 
     def _query_inline(
@@ -786,7 +785,8 @@ class Session(Client):
 
     def execute(self, portal: str, row_count_max: int, sync_follows: bool = False) -> None:
         """Handle an Execute message. A `row_count_max` of 0 means all rows."""
-        timer, began = self.timer, perf_counter()
+        timer = self.timer
+        began = self.statement_began = perf_counter()
         self.replies.release()
         found = self.portals.find(portal)
         planned = found.planned
@@ -886,7 +886,7 @@ class Session(Client):
 
     def run_extended_batch(self, body: bytes, described: bool, *, permitted: bool) -> bytes | None:
         """Handle Bind, [Describe,] Execute and Sync in one call, as `session_contract.Session` specifies. Hot path."""
-        began = perf_counter()
+        began = self.statement_began = perf_counter()
         if len(body) > TEXT_HERE_MAX:
             return None  # decoding the parameters may be slow
         end = body.find(0, 1)

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Mapping
+from time import perf_counter
 from typing import TYPE_CHECKING, NamedTuple
 
 from frontend.errors import SqlError
 from frontend.services.plans.plan_cache import text_bytes
 from frontend.session.state.client import Client, clients_of
-from frontend.session.state.clock import postgres_now
 from frontend.session.state.listen import WAITING_BYTES_MAX
 from frontend.sql.executor.state import size_of
 from storage.local.write_spill import in_memory
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger(__name__)
 
 VICTIM_BYTES_MIN = 1 << 20
-_SUSPECTED_AFTER_US = 200_000
+_SUSPECTED_AFTER_SECONDS = 0.2
 _WRITE_BYTES = 300  # Python's overhead for a buffered write, with its row lock and undo entry
 
 
@@ -49,8 +49,8 @@ def end_largest(services: Services, excess_bytes: int, worker_bytes: Mapping[int
     ]
     holders += [_statement(client, in_workers[client.tasks]) for client in clients if client.tasks in in_workers]
     holders = sorted((each for each in holders if each[0] >= VICTIM_BYTES_MIN), key=lambda each: -each[0])
-    began_us = postgres_now() - _SUSPECTED_AFTER_US
-    working = [client for client in clients if client.tasks.is_working and client.state_changed_us < began_us]
+    began = perf_counter() - _SUSPECTED_AFTER_SECONDS
+    working = [client for client in clients if client.tasks.is_working and client.statement_began < began]
     working = [client for client in working if client.tasks not in in_workers]
     if working and sum(each.size_bytes for each in holders) < excess_bytes:
         # The memory of a statement in the node's own process is only estimated. Suspect the one that has grown most.

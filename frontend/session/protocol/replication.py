@@ -9,6 +9,7 @@ The role needs the REPLICATION attribute to connect, and the SELECT privilege on
 
 from __future__ import annotations
 
+from time import perf_counter
 from typing import TYPE_CHECKING, NoReturn
 
 from frontend.access.memberships import is_superuser
@@ -18,7 +19,6 @@ from frontend.offload.offloadable import TEXT_HERE_MAX
 from frontend.session.protocol.handlers import Session
 from frontend.session.state import as_of
 from frontend.session.state.block_state import FAILED
-from frontend.session.state.clock import postgres_now
 from frontend.session.state.prepared import in_failed_transaction
 from frontend.session.state.walsender import WalSender
 from frontend.sql.parser import ast
@@ -86,7 +86,7 @@ class ReplicationSession(Session):
         if self.timer is not None:
             self.timer.begin(sql)
         self.current_sql = sql
-        self.state_changed_us = postgres_now()
+        self.statement_began = perf_counter()
         self.tasks.deadline = 0.0  # statement_timeout applies only to SQL
         self.tasks.start(self._run(sql))
 

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import partial
+from time import perf_counter
 from typing import TYPE_CHECKING, cast
 
 from frontend.access.memberships import LoggedIn
@@ -56,14 +57,15 @@ class Client:
         timer: Measures statement durations; None if they are neither logged nor tracked.
         current_sql: Text of the current or most recent statement.
         invalid_sql_hash: The hash of the last text that failed with an error of class 42, such as a syntax error.
-        started_us, state_changed_us: Microseconds since 2000-01-01 UTC.
+        started_us: When the session began, in microseconds since 2000-01-01 UTC.
+        statement_began: The perf_counter() time at which the current or most recent statement began.
         missed_nodes: The start time of the last statement that was warned about other nodes, and their names.
     """
 
     __slots__ = (
         "__weakref__", "block", "connection", "context", "copy_input", "current_sql", "services", "inbox",
         "invalid_sql_hash", "limits", "lock_wait", "locks", "meter", "missed_nodes", "portals", "replies", "runner",
-        "sender", "settings", "slots", "started_us", "state_changed_us", "statements", "tasks", "throttle", "timer",
+        "sender", "settings", "slots", "started_us", "statement_began", "statements", "tasks", "throttle", "timer",
         "view", "workers",
     )  # fmt: skip
 
@@ -111,7 +113,7 @@ class Client:
         self.current_sql = ""
         self.invalid_sql_hash: int | None = None
         self.missed_nodes: tuple[int, frozenset[str]] = 0, frozenset()
-        self.started_us = self.state_changed_us = postgres_now()
+        self.started_us, self.statement_began = postgres_now(), perf_counter()
 
     @property
     def login(self) -> LoggedIn:

@@ -13,7 +13,7 @@ import msgspec
 from frontend.errors import SqlError
 from frontend.evaluation.system_information import NO_SESSION, NodeActivity, SenderRow, SessionRow, SignalName
 from frontend.session.state.client import Client, clients_of
-from frontend.session.state.clock import POSTGRES_EPOCH_US
+from frontend.session.state.clock import POSTGRES_EPOCH_US, postgres_time
 from frontend.session.state.region_requests import ClusterReports, all_nodes, ask_region, serve_report
 from frontend.wire.cancellation import NODE_SHIFT
 from frontend.wire.codec.messages import admin_shutdown
@@ -114,6 +114,16 @@ def session_row(client: Client, *, is_asking: bool) -> SessionRow:
         if busy
         else {"I": "idle", "T": "idle in transaction"}.get(client.block.state.status, "idle in transaction (aborted)")
     )
+
+    # Only a statement that has run as a task has taken noticeable time.
+    began_us = postgres_time(client.statement_began)
+    transaction_us = began_us if busy and client.sender is None else None
+    if client.block.state.in_block:
+        transaction_us = client.context.transaction_timestamp
+        began_us = max(began_us, transaction_us)  # BEGIN reads the clock itself
+    has_ended_later = not busy and client.tasks.ended_at > client.statement_began
+    changed_us = max(began_us, postgres_time(client.tasks.ended_at)) if has_ended_later else began_us
+
     return SessionRow(
         startup.process_id,
         client.context.login_role_oid,
@@ -122,9 +132,9 @@ def session_row(client: Client, *, is_asking: bool) -> SessionRow:
         startup.client_address,
         startup.client_port,
         client.started_us,
-        client.context.transaction_timestamp if client.block.state.in_block else None,
-        client.state_changed_us,
-        client.state_changed_us,
+        transaction_us,
+        began_us,
+        changed_us,
         state,
         client.current_sql,
         (startup.tls_version, startup.tls_cipher, startup.tls_cipher_bits),

@@ -12,7 +12,8 @@ import time
 import urllib.request
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
+from contextlib import nullcontext, suppress
+from datetime import UTC, datetime, timedelta
 
 import psycopg
 import pytest
@@ -68,6 +69,7 @@ def test_a_lock_wait_is_visible_counted_and_logged(
         assert metric(server, "boreal_lock_waiting") == 1
         assert observer.execute(
             "select wait_event_type, wait_event, waitstart between query_start and clock_timestamp()"
+            " and xact_start <= query_start"
             " from pg_stat_activity join pg_locks using (pid) where pid = %s and not granted",
             (process,),
         ).fetchall() == [("Lock", kind, True)]
@@ -76,6 +78,35 @@ def test_a_lock_wait_is_visible_counted_and_logged(
     assert re.search(rf"process {process} acquired {named} after [\d.]+ ms\n", server.log.read_text())
     assert metric(server, "boreal_lock_waits_total") == waits_before + 1
     assert metric(server, "boreal_lock_waiting") == 0
+
+
+@pytest.mark.parametrize("protocol", ["simple", "unnamed", "prepared", "pipeline"])
+@pytest.mark.parametrize(
+    "statements",
+    [
+        ["select v from t where id = 1"],
+        ["update t set v = 0 where id = 2"],
+        ["begin", "select v from t where id = 1", "update t set v = 0 where id = 2", "commit"],
+        ["select pg_sleep(0.02)"],
+    ],
+    ids=" ".join,
+)
+def test_every_statement_moves_the_times_of_its_session(server: Server, protocol: str, statements: list[str]) -> None:
+    """The later rounds have cached plans."""
+    times = "select query_start, state_change, xact_start from pg_stat_activity where pid = %s"
+    with server.connect() as session, server.connect() as observer:
+        for sql in statements * 3:
+            before = datetime.now(UTC)
+            time.sleep(0.002)
+            with session.pipeline() if protocol == "pipeline" else nullcontext():
+                session.execute(sql.encode(), prepare=protocol == "prepared", binary=protocol != "simple")
+
+            [row] = observer.execute(times, [session.info.backend_pid])
+            began, changed, transaction_began = row
+            assert before <= began <= changed <= datetime.now(UTC)
+            assert "sleep" not in sql or changed - began >= timedelta(seconds=0.015)
+            assert transaction_began is None if sql == statements[-1] else transaction_began <= began
+            assert observer.execute(times, [session.info.backend_pid]).fetchall() == [row]
 
 
 @pytest.mark.parametrize("last", ["update t set v = 2 where id = 1", "select pg_advisory_xact_lock(1)"])
