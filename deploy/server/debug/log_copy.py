@@ -6,6 +6,10 @@
 The service cannot read what it has written to standard error, so each process also sends its records to a socket.
 A sender never waits: if the disk is slow or full, the copy loses records, and says how many. A node has no access to
 the files, so a tenant cannot make them exceed their size.
+
+A tenant may have taken over a node, so the service limits each node's rate too. It does not read from a node that has
+exceeded that for a while, because even dropping a flood would take the CPU time of the service's event loop. A confined
+node cannot connect again, and has sent its name before its tenant could run anything.
 """
 
 from __future__ import annotations
@@ -16,8 +20,10 @@ import os
 import selectors
 import socket
 import threading
+import time
 from collections import deque
 from collections.abc import Iterator
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -27,6 +33,7 @@ from deploy.server import logs
 from deploy.server.debug.log_redaction import redact
 from frontend.access import audit
 from journal import system
+from journal.allowances import Allowances
 
 SOCKET_NAME = "log.sock"
 FOLDER_NAME = "log"
@@ -34,6 +41,12 @@ FILE_BYTES_MAX = 8 << 20
 """The size at which the current file replaces the previous one."""
 RECORD_CHARACTERS_MAX = 8000
 PACKET_BYTES_MAX = 64 << 10
+NODE_BYTES_PER_SECOND = 2 * logs.BYTES_PER_SECOND
+"""Each node's limit, which it may save up for `logs.BURST_SECONDS`. One logger of a sound node stays below it."""
+PACKET_COST_BYTES = 32
+"""What each packet counts in addition to its size."""
+DROPPED_PACKETS_MAX = 1000
+"""How many queued packets are dropped at the end of a node's pause. The kernel queues fewer by default."""
 ACCEPT_RETRY_SECONDS = 1.0
 STOP_SECONDS_MAX = 2.0
 _CURRENT, _PREVIOUS = "current", "previous"
@@ -60,7 +73,7 @@ class Sender:
     """Sends the records of this process to the service in a directory. Raises OSError if that keeps no copy.
 
     Args:
-        prefix: Precedes each message, and names the cluster of a node.
+        prefix: Precedes each message, and names the cluster of a node. Only a sender with one has a limited rate.
         redacts: Omit user data, which an encrypted cluster must not leave on the disk.
     """
 
@@ -73,6 +86,7 @@ class Sender:
         self.socket.setblocking(False)
         with system.short_path(directory / SOCKET_NAME) as path:
             self.socket.connect(path)
+        self.socket.send(msgspec.json.encode(prefix))
 
     def __call__(self, record: logging.LogRecord) -> None:
         """Send a record, or count it as lost. The audit log has a store of its own, and would displace all else."""
@@ -141,28 +155,70 @@ def read(directory: Path, since: float, level_min: int, count_max: int, bytes_ma
     return list(found)
 
 
+@dataclass(eq=False)
+class _Connection:
+    """The service's end of a `Sender`. Its first packet is the prefix."""
+
+    socket: socket.socket
+    prefix: str | None = None
+
+
 def _receive(listener: socket.socket, stopping: threading.Event) -> Iterator[bytes]:
     """Yield the senders' packets in turns, until `stopping` is set and none is queued. Then close the connections."""
-    senders: dict[int, socket.socket] = {}
+    allowances = Allowances(logs.BURST_SECONDS)
+    paused = deque[tuple[float, _Connection]]()  # each with the monotonic end of its pause, in that order
     with selectors.DefaultSelector() as selector:
         selector.register(listener, selectors.EVENT_READ)
-        while ready := selector.select(0 if stopping.is_set() else None):
-            for key, _ in ready:
-                if key.fileobj is listener:
-                    try:
-                        sender = listener.accept()[0]
-                    except OSError:  # The process has no free descriptor. The connection stays queued.
-                        stopping.wait(ACCEPT_RETRY_SECONDS)
-                        continue
-                    senders[selector.register(sender, selectors.EVENT_READ).fd] = sender
-                elif packet := senders[key.fd].recv(PACKET_BYTES_MAX):
-                    yield packet
-                else:
-                    selector.unregister(key.fd)
-                    senders.pop(key.fd).close()
+        while True:
+            is_stopping = stopping.is_set()
+            while paused and paused[0][0] <= time.monotonic():
+                _, connection = paused.popleft()
+                yield from _drop_queued(connection)
+                selector.register(connection.socket, selectors.EVENT_READ, connection)
 
-    for sender in senders.values():
-        sender.close()
+            seconds = max(0.0, paused[0][0] - time.monotonic()) if paused else None
+            if not (ready := selector.select(0 if is_stopping else seconds)) and is_stopping:
+                break
+            for key, _ in ready:
+                if (connection := key.data) is None:
+                    _accept(listener, selector, stopping)
+                elif connection.prefix and allowances.is_exhausted(connection):
+                    selector.unregister(connection.socket)
+                    paused.append((time.monotonic() + logs.PAUSE_SECONDS, connection))
+                elif not (packet := connection.socket.recv(PACKET_BYTES_MAX)):
+                    selector.unregister(connection.socket)
+                    connection.socket.close()
+                elif connection.prefix is None:
+                    connection.prefix = packet.decode(errors="replace").strip('"')
+                else:
+                    allowances.charge(connection, len(packet) + PACKET_COST_BYTES, NODE_BYTES_PER_SECOND)
+                    yield packet
+
+        for _, connection in paused:
+            yield from _drop_queued(connection)
+            connection.socket.close()
+        for connection in filter(None, [key.data for key in selector.get_map().values()]):
+            connection.socket.close()
+
+
+def _accept(listener: socket.socket, selector: selectors.BaseSelector, stopping: threading.Event) -> None:
+    try:
+        accepted = listener.accept()[0]
+    except OSError:  # The process has no free descriptor. The connection stays queued.
+        stopping.wait(ACCEPT_RETRY_SECONDS)
+    else:
+        selector.register(accepted, selectors.EVENT_READ, _Connection(accepted))
+
+
+def _drop_queued(connection: _Connection) -> Iterator[bytes]:
+    """Drop what a node has sent during its pause, and yield a notice. The node counts what it could not send."""
+    count = 0
+    with contextlib.suppress(BlockingIOError):  # The queue is empty.
+        while count < DROPPED_PACKETS_MAX and connection.socket.recv(1, socket.MSG_DONTWAIT):
+            count += 1
+    if count:
+        reason = f"dropped {count} record(s), because the node has exceeded {NODE_BYTES_PER_SECOND} bytes per second"
+        yield msgspec.json.encode(Entry(time.time(), logging.WARNING, f"{__name__}: {connection.prefix}{reason}"))
 
 
 def _write(packets: Iterator[bytes], folder: Path) -> None:

@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+import contextlib
 import logging
+import re
+import time
 from pathlib import Path
 
 import msgspec
 import pytest
 
+from deploy.server import logs
 from deploy.server.debug import log_copy
 from deploy.server.debug.log_copy import Entry, Sender
 from frontend.access import audit
@@ -90,6 +94,39 @@ def test_hostile_senders_cannot_break_the_log(tmp_path: Path) -> None:
     [text] = texts(tmp_path)
     assert text.startswith("a\\x1b?éé")
     assert len(text) < log_copy.RECORD_CHARACTERS_MAX
+
+
+@pytest.mark.parametrize("packet", [b"x", msgspec.json.encode(Entry(1.0, 20, "flood" * 100))], ids=["invalid", "valid"])
+def test_a_node_that_floods_is_not_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, packet: bytes) -> None:
+    monkeypatch.setattr(log_copy, "NODE_BYTES_PER_SECOND", 0.001)  # The first packet exhausts that for hours.
+    monkeypatch.setattr(logs, "PAUSE_SECONDS", 3600)
+    monkeypatch.setattr(log_copy, "STOP_SECONDS_MAX", 600)
+    with log_copy.keep(tmp_path):
+        hostile, quiet, sent_count = Sender(tmp_path, "cluster a: "), Sender(tmp_path, "cluster b: "), 0
+        with hostile.socket, quiet.socket:
+            hostile.socket.settimeout(0.2)
+            with contextlib.suppress(TimeoutError):
+                while sent_count < 20_000:
+                    hostile.socket.send(packet)
+                    sent_count += 1
+            quiet(record("kept"))
+    assert sent_count < log_copy.DROPPED_PACKETS_MAX
+    *kept, notice = texts(tmp_path)
+    assert [each for each in kept if "flood" not in each] == ["cluster b: kept"]
+    assert len(kept) <= 2
+    assert f"cluster a: dropped {sent_count - 1} record(s)" in notice
+
+
+def test_a_node_is_read_again_after_its_pause(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(logs, "BURST_SECONDS", 0)
+    monkeypatch.setattr(logs, "PAUSE_SECONDS", 0.05)
+    with log_copy.keep(tmp_path):
+        sender = Sender(tmp_path, "cluster a: ")
+        with sender.socket:
+            while not re.search("cluster a: dropped .*cluster a: next", " ".join(texts(tmp_path))):
+                sender(record("next " + "x" * 200))
+                sender(record("next"))
+                time.sleep(0.01)
 
 
 def test_an_encrypted_cluster_and_the_audit_log_leave_no_values(tmp_path: Path) -> None:
