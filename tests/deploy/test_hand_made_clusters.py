@@ -97,7 +97,7 @@ def test_three_members_become_a_cluster_of_a_fleet(tmp_path: Path, previous_rele
     for member in old.members:
         member.checkout = previous_release
     while_running, while_stopped, restore = documented_commands()
-    paths = {"/root": tmp_path, "/var/lib/boreal": old.members[0].data}
+    paths = {"/root": tmp_path, "/var/backups": tmp_path, "/var/lib/boreal": old.members[0].data}
     with old:
         commits = _fill(old)  # the first member gets the last commit, so it has all of them
         if state == "running":

@@ -134,9 +134,8 @@ def features() -> None:
     assert not (encrypted.data / "journal").exists()
     for cluster in (plain, encrypted):
         assert "42" in shell(f"boreal sql --data {cluster.data} -c 'SELECT n + 41 FROM t'")
-        shell(
-            f"boreal status --data {cluster.data} && boreal data backup /root/{cluster.id} --base --data {cluster.data}"
-        )
+        shell(f"boreal status --data {cluster.data}")
+        shell(f"boreal data backup /var/backups/{cluster.id} --base --data {cluster.data}")
         assert not shell(f"find {cluster.data} -user root")
         cluster.client.call("UpdateCluster", identifier=cluster.id, recoveryPeriodInDays=2)
         point = {"sourceClusterIdentifier": cluster.id, "target": {"timestamp": time.time()}}
@@ -148,7 +147,7 @@ def features() -> None:
         assert branch.run("TABLE t") == [[1]]
         copy.client.call("DeleteCluster", identifier=copy.id)
         wait_until(lambda: not list(SERVICE.glob(f"clusters/{copy.id}*")))  # noqa: B023 - it is called immediately
-    restored = shell(f"boreal service restore-cluster /root/{plain.id} --data {SERVICE}").strip()
+    restored = shell(f"boreal service restore-cluster /var/backups/{plain.id} --data {SERVICE}").strip()
     assert "42" in shell(f"boreal sql --data {SERVICE}/clusters/{restored}/data -c 'SELECT n + 41 FROM t'")
     shell(f"boreal auth key rotate --data {encrypted.data} && systemctl reload boreal-serve")
     KMS_KEY.rename("/root/key")

@@ -217,8 +217,8 @@ def test_the_first_host_is_wiped_and_a_backup_is_restored(operator: Operator) ->
     assert run(operator.routes(cluster)[0], "TABLE t") == [(7,)]
     data = f"{DIRECTORY}/clusters/{cluster['identifier']}/data"
     holder = next(each for each in operator.machines.all if operator.file(each.name, data).exists())
-    holder.run(f"boreal data backup /root/backup --data {data}")
-    identifier = holder.run(f"boreal service restore-cluster /root/backup --data {DIRECTORY}").strip()
+    holder.run(f"boreal data backup /var/backups/copy --data {data}")
+    identifier = holder.run(f"boreal service restore-cluster /var/backups/copy --data {DIRECTORY}").strip()
     for route in operator.routes(operator.client(EAST).get_cluster(identifier=identifier)):
         assert run(route, "TABLE t") == [(7,)]
 

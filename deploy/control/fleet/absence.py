@@ -49,6 +49,14 @@ def absence_obstacle(status: FleetStatus, host_id: str, *, is_final: bool = Fals
     return ""
 
 
+def lasting_obstacle(status: FleetStatus, host_id: str) -> str:
+    """Return the `absence_obstacle` that hosts which are down cause by themselves, or "". Any other may soon pass."""
+    down = {each.host.name for each in status.hosts if each.state in DOWN}
+    hosts = [each if each.state in DOWN else replace(each, state="up", failing=[]) for each in status.hosts]
+    placements = [each for each in status.placements if any(node.host in down for node in each.all_nodes)]
+    return absence_obstacle(replace(status, hosts=hosts, placements=placements, exposed=set()), host_id)
+
+
 def with_stopping(status: FleetStatus, host_ids: Collection[str]) -> FleetStatus:
     """Return a status as it is once these hosts have begun to stop."""
     hosts = [replace(each, state="stopping") if each.host.name in host_ids else each for each in status.hosts]

@@ -16,7 +16,7 @@ from deploy.control.fleet.host_keys import HostKey
 from deploy.control.fleet.identity import read_host
 from deploy.control.fleet.links import Body, Result, Unavailable, call_on, open_endpoint, peer_at
 from deploy.control.fleet.state import Host, Node, Placement
-from deploy.control.service.clusters import Survey
+from deploy.control.service.clusters import Status, Survey
 from deploy.control.service.model import AccountId
 from deploy.control.service.prices import Prices
 from deploy.control.service.wake_file import ScrubNote
@@ -212,6 +212,26 @@ class Successor(OnBehalf):
     secret: str
 
 
+class RestoreOrder(msgspec.Struct):
+    """The options of `boreal service restore-cluster`. `secret` is the text of the file in --key."""
+
+    address: str
+    account: AccountId
+    at: str = ""
+    peer_regions: tuple[str, ...] = ()
+    witness_region: str = ""
+    profile: Literal["", "postgres", "dsql", "dsql-strict"] = ""
+    kms_key: str = ""
+    secret: str = ""
+
+
+class BackupCheck(msgspec.Struct):
+    """Asks whether a cluster's backup in a `backup_target` has erased values."""
+
+    identifier: str
+    address: str
+
+
 class ClientFiles(msgspec.Struct):
     """The fleet's CAs in PEM, without and with the system's, and the fields of each host's `HostAddress`."""
 
@@ -257,6 +277,14 @@ FLEET_KEY = grants(Kind[OnBehalf, str]("save key"))
 ERASE_HISTORY = changes(Kind[tuple[str, ErasureOrder], ErasureStatus]("erase history"))
 ERASURE_STATUS = reads(Kind[str, ErasureStatus]("erasure status"))
 """Both take the ID of any account's cluster, and wake it."""
+CHECK_ERASED = reads(Kind[BackupCheck, bool]("check erased backup"))
+"""Returns whether the backup may hold values of the latest erasure, which must have finished."""
+EXPIRE_ERASED = changes(Kind[BackupCheck, bool]("expire erased backup"))
+"""Deletes what may hold them. Returns False until that is done, so the caller repeats it."""
+RESTORE_CLUSTER = changes(Kind[RestoreOrder, str]("restore cluster"))
+"""Starts to restore a backup on the host that carries it out, and returns the new cluster's ID."""
+RESTORE_PROGRESS = reads(Kind[str, tuple[Status, str]]("restore progress"))
+"""Returns the status of any account's cluster, and why it has failed. It waits a while for the end of CREATING."""
 LIST_ACCOUNTS = reads(Kind[bool, dict[str, Account]]("list accounts"))
 SET_QUOTAS = changes(Kind[tuple[AccountId, dict[str, int | None]], bool]("set quotas"))
 """Changes some fields of an account's `Quotas`."""

@@ -33,7 +33,7 @@ from deploy.control.fleet.links import Links, Presence, Unavailable, known_addre
 from deploy.control.fleet.loads import Loads
 from deploy.control.fleet.member_orders import MemberOrders
 from deploy.control.fleet.monitor import FleetMonitor
-from deploy.control.fleet.nodes import LocalNodes, adoption
+from deploy.control.fleet.nodes import LocalNodes
 from deploy.control.fleet.operator_api import OperatorApi
 from deploy.control.fleet.placement import drain_obstacle
 from deploy.control.fleet.port import FleetPort
@@ -41,6 +41,7 @@ from deploy.control.fleet.proxy import Proxy
 from deploy.control.fleet.recovery import Recoverer
 from deploy.control.fleet.registry import Registry
 from deploy.control.fleet.repair import Repair
+from deploy.control.fleet.restore_requests import RestoreRequests
 from deploy.control.fleet.rotation import KeyRotation
 from deploy.control.fleet.routes import Routes
 from deploy.control.fleet.set_aside import SetAside
@@ -191,7 +192,7 @@ class FleetHost:
         # Most parts for the operator's requests only register their handlers.
         self.operator = OperatorApi(context, self._registry)
         Credentials(context, self._admission, self._publish_now)
-        ErasureRequests(context)
+        RestoreRequests(context, self._registry, self._lifecycle)
         AccountRequests(context, self._registry, self.metering)
         Diagnostics(context)
 
@@ -200,6 +201,7 @@ class FleetHost:
         )
         self._state_backup = StateBackup(context, self._is_steward, self._registry.save)
         self.backup_scope: BackupScope = self._state_backup
+        ErasureRequests(context, self._state_backup)
 
     def start(self, sockets: Sequence[machine.Socket]) -> None:
         """Start the supervisor and all background work, accept other hosts on `sockets`, and connect to them."""
@@ -279,16 +281,6 @@ class FleetHost:
         self._supervisor.hold(frozenset())
         machine.processes().kill_all_nodes()
         raise moves.mark_as_copy(self._settings.directory, successor)
-
-    def check_adoption(self, cluster: Cluster) -> None:
-        """Raise ApiError if the fleet cannot run a restored cluster in its regions."""
-        changes = adoption(cluster, self._own.name, self._settings, self._state.member_count)
-        self._registry.check_room(changes["placement", cluster.identifier].slots)
-
-    async def adopt(self, cluster: Cluster) -> None:
-        """Enter a cluster that has been restored on this host. If this raises Unavailable, the host keeps trying."""
-        self._nodes.add_unplaced(cluster.identifier)
-        await self._publish()
 
     async def leave(self) -> None:
         """Tell the other hosts to send no more clients, and wait for their standbys to take this host's votes."""

@@ -61,6 +61,7 @@ def own_host(settings: ServiceSettings, *, may_move: bool) -> Host:
         pg_port=settings.pg_port,
         backup_target=settings.backup_address,
         has_backup_keys=True,
+        has_restore_key=bool(settings.restore_public_key),
     )
     if earlier is not None and not may_move:
         host = msgspec.structs.replace(host, first_address=earlier.first_address, moved_at=earlier.moved_at)

@@ -142,12 +142,8 @@ class LocalNodes:
         records = map(self._store.get, self._supervisor.nodes_where(lambda it: it.is_locked))
         return frozenset(record.placement for record in records if record is not None)
 
-    def add_unplaced(self, identifier: str) -> None:
-        """Include a new local cluster in `contributions`."""
-        self._identifiers.setdefault("", set()).add(identifier)
-
     def contributions(self) -> Changes:
-        """Return what only this host knows: changed access keys, and clusters from before it joined or from backups."""
+        """Return what only this host knows: changed access keys, and clusters from before it joined."""
         state, region = self._state, self._settings.region
         changes: Changes = {
             ("key", key.id): key

@@ -187,7 +187,7 @@ class Registry:
             changes |= self._peer(cluster)
         elif not cluster.placement:
             clusters, slots = with_peers(cluster, self._state.member_count)
-            self.check_room(tuple(slots))
+            self._check_room(tuple(slots))
             if cluster.backup is not None:
                 self._check_residency(
                     [each.region for each in (*cluster.backup.sources, *clusters)] + [cluster.witness_region]
@@ -226,7 +226,7 @@ class Registry:
                 return replace(cluster, kms_key=peer.kms_key, is_customer_key=peer.is_customer_key)
         return cluster
 
-    def check_room(self, slots: tuple[Slot, ...]) -> None:
+    def _check_room(self, slots: tuple[Slot, ...]) -> None:
         """Raise ApiError unless a new journal could have these members now."""
         if len(slots) > 1 and self._state.is_alone:
             raise invalid("a multi-region cluster needs hosts in three regions")
@@ -317,6 +317,10 @@ class Registry:
 
         # An empty cluster starts with all its members. One with data starts with one, and `repair` adds the others.
         founders = self._choose(placement, capacity)[: 1 if first.backup else None]
+        if first.backup is not None and first.backup.is_operators:  # see `restore_requests`
+            founders = [self._links.name]
+            if self._links.name not in capacity.open:
+                raise invalid(f"host {self._links.name} is full or draining: choose another with --host")
         if first.source is not None:  # a clone is made from a member's files, and so on that member's host
             source = self._state.clusters[first.source.identifier]
             origin = self._state.placements[source.placement]

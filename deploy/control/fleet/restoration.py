@@ -155,7 +155,9 @@ def _restored(state: State, placement: Placement, target: str, point: RecoveryPo
 
     # A cluster that was still being restored has no backup of its own yet, and returns from its earlier one.
     addresses = [f"{target}/fleet/{placement.journal}", *([point.address] if point else [])]
-    earlier = first.backup.address if first.backup is not None else ""
+    # That excludes one that the operator has named, whose secret key and credentials the hosts may lack.
+    is_operators = first.backup is not None and first.backup.is_operators
+    earlier = first.backup.address if first.backup is not None and not is_operators else ""
     if earlier and (point is None or (first.is_returning and not earlier.endswith(point.folder))):
         addresses.append(earlier)
     ends = {each: backup_end(each)[1] for each in dict.fromkeys(addresses)}
@@ -170,7 +172,7 @@ def _restored(state: State, placement: Placement, target: str, point: RecoveryPo
         outcome = f"its last commit is from {exact_time(ends[address])}"
     elif len(addresses) > 1:
         address, outcome = addresses[-1], f"WARNING: it stays CREATING, because {addresses[-1]} is missing"
-    elif first.source is not None:
+    elif first.source is not None or is_operators:
         failure = failure or Failure("INTERNAL_ERROR", "the fleet was lost before this clone had a backup")
     elif placement.is_recovered:  # Its commits may be in the unrecorded folder of its previous journal.
         failure = failure or Failure("INTERNAL_ERROR", "the fleet was lost before this recovered cluster had a backup")

@@ -18,7 +18,7 @@ import functools
 import logging
 import os
 import signal
-from collections.abc import Awaitable, Callable, Collection, Coroutine
+from collections.abc import Callable, Collection, Coroutine
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -48,7 +48,6 @@ from deploy.control.service.metering import Metering
 from deploy.control.service.metrics import ServiceMetrics
 from deploy.control.service.model import BILL_OPERATIONS
 from deploy.control.service.processes import SystemProcesses
-from deploy.control.service.restores import serve_restore
 from deploy.control.service.router import Router
 from deploy.control.service.server_certificates import ServerCertificates
 from deploy.control.service.settings import ADDRESSES_NAME, Addresses, ServiceSettings
@@ -226,7 +225,7 @@ async def serve_host(
         fleet.on_certificates = reload.set
         reload.set()
 
-        await _serve_commands(settings, store, supervisor, fleet, closing)
+        await _serve_commands(settings, supervisor, closing)
         api, stacks = await _open_api(settings, store, supervisor, fleet, router, sockets.api, closing)
         tasks.append(spawn(_renew(settings, calls, reload, router, supervisor, api)))
         tasks += [spawn(maintenance.run(fleet.backup_scope, metering.backups)), spawn(stacks.run())]
@@ -294,14 +293,10 @@ async def _open_api(
 
 
 async def _serve_commands(
-    settings: ServiceSettings,
-    store: ClusterStore,
-    supervisor: Supervisor,
-    fleet: FleetHost,
-    closing: contextlib.AsyncExitStack,
+    settings: ServiceSettings, supervisor: Supervisor, closing: contextlib.AsyncExitStack
 ) -> None:
     """Listen on the Unix socket for the commands on this host."""
-    command = partial(_serve_command, supervisor, partial(serve_restore, settings, store, fleet))
+    command = partial(_serve_command, supervisor)
     path = closing.enter_context(system.short_path(settings.directory / SERVICE_SOCKET_NAME))
     closing.callback((await asyncio.start_unix_server(command, path)).close)
     closing.callback(Path(path).unlink, missing_ok=True)
@@ -375,16 +370,10 @@ async def _renew(
         supervisor.reload()
 
 
-async def _serve_command(
-    supervisor: Supervisor,
-    restore: Callable[[bytes, asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]],
-    reader: asyncio.StreamReader,
-    writer: asyncio.StreamWriter,
-) -> None:
-    """Serve a restore, or keep a cluster awake until the command disconnects (`deploy.server.admin.api.keep_awake`)."""
+async def _serve_command(supervisor: Supervisor, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    """Keep a cluster awake until the command disconnects (`deploy.server.admin.api.keep_awake`)."""
     try:
-        if (line := await reader.readline()).startswith(b"{"):
-            return await restore(line, reader, writer)
+        line = await reader.readline()
         async with supervisor.awake(line.decode(errors="replace").strip()):
             writer.write(b"\n")
             await reader.read(1)

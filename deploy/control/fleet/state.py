@@ -48,6 +48,7 @@ class Host(msgspec.Struct, frozen=True, kw_only=True):
         name: Random, and stored in its directory, so that a host that has lost its disk returns as another one.
         is_draining: An operator has asked for its nodes to be moved away.
         has_backup_keys: It can read backups that are encrypted to an account's key, which release 0.2.0 cannot.
+        has_restore_key: Its `restore_public_key` is set. Release 0.2.0 does not say.
         first_address: The address and port that it had before its first move, or None if it has never moved.
         moved_at: The Unix time of its latest move, or 0. Of two copies of its directory, the later one runs (`moves`).
     """
@@ -65,6 +66,7 @@ class Host(msgspec.Struct, frozen=True, kw_only=True):
     pg_port: int = 0
     backup_target: str = ""
     has_backup_keys: bool = False
+    has_restore_key: bool = False
     first_address: tuple[str, int] | None = None
     moved_at: int = 0
 

@@ -114,6 +114,12 @@ class BackupScope(Protocol):
         """Delete a cluster that `awaits_backup`."""
 
 
+async def expire_erased_backup(store: ClusterStore, record: Cluster, address: str, *options: str) -> None:
+    """Wait for a member's latest erasure, and remove its values from a backup. Raise CommandFailed or OSError."""
+    words = "data", "history", "erase", data_option(store, record), "--yes", "--expire-backups", f"--backup={address}"
+    await run_command(store, record, *words, *options, target=address)
+
+
 def _reaches(position: int, target: EncryptingTarget) -> bool:
     return reaches_by_range(read_listing(target.items("")), position)
 
@@ -516,11 +522,7 @@ class Backups:
             if error := await self._take_scheduled(record, is_forced=True):
                 raise BackupError(error)
             if read_erasure(store.directory(record.identifier)):  # without the cluster, this could never be done
-                address = self._address(record.backup_folder)
-                options = ("--yes", "--expire-slots", "--expire-backups", f"--backup={address}")
-                await run_command(
-                    store, record, "data", "history", "erase", data_option(store, record), *options, target=address
-                )
+                await expire_erased_backup(store, record, self._address(record.backup_folder), "--expire-slots")
             return True
 
         message = "" if await self._with_all_commits(record, take) else _INCOMPLETE

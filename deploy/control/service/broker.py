@@ -27,7 +27,7 @@ from deploy.control.service.clusters import DATA_NAME, Cluster, ClusterStore
 from deploy.control.service.isolation import Isolation
 from deploy.control.service.settings import ServiceSettings
 from deploy.server.admin.api import keep_awake
-from deploy.server.backup.encryption import SUFFIX, EncryptingTarget, read_identities
+from deploy.server.backup.encryption import SUFFIX, EncryptingTarget
 from deploy.server.backup.target import Item, Target, open_target
 from deploy.server.confinement import CALL_SECONDS_MAX, SOCKET_NAME, USER_IDS, Reply, Request
 from deploy.server.keys import kms
@@ -64,7 +64,6 @@ class _Broker(socketserver.ThreadingUnixStreamServer):
     def __init__(self, path: str, settings: ServiceSettings, store: ClusterStore, isolation: Isolation) -> None:
         super().__init__(path, socketserver.BaseRequestHandler)
         self.region = settings.region
-        self.restore_key_file = settings.restore_key_file
         self.archive_of = settings.archive_of
         self.store = store
         self.isolation = isolation
@@ -156,9 +155,8 @@ class _Call:
         self._target(token, writes=True).put(name, self._file())
 
     def get_object(self, token: str, name: _ObjectName) -> None:
-        if name.endswith(SUFFIX) and (recipient := self._broker.isolation.restore_recipients.get(token)):
-            identities = read_identities(self._broker.restore_key_file)
-            target = EncryptingTarget(self._target(token), [recipient], identities)
+        if name.endswith(SUFFIX) and (keys := self._broker.isolation.reencryptions.get(token)):
+            target = EncryptingTarget(self._target(token), [keys.recipient]).with_secret_keys(keys.secret_keys)
             target.folder = self._directory
             target.reencrypt(name, self._file())
         else:

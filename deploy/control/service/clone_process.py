@@ -33,7 +33,7 @@ from deploy.server.admin.api import (
 )
 from deploy.server.backup.branch import create_branch
 from deploy.server.backup.create import BackupWriter, require_mark
-from deploy.server.backup.encryption import EncryptingTarget, parse_identities
+from deploy.server.backup.encryption import EncryptingTarget
 from deploy.server.backup.listing import RANGES, Listing, Segment, begun_ns, reaches_by_range, read_listing
 from deploy.server.backup.paths import try_paths
 from deploy.server.backup.planning import RestorePoint, plan_or_base, require_known_time
@@ -79,6 +79,8 @@ def create_clone(order: CloneOrder) -> RangeSource | None:
             return _clone_backup(order, config)
         _clone_member(order, config)
     except BeforeFirstEvent:
+        if order.restore_point is not None:  # The operator has asked for data, so an empty cluster would mislead.
+            raise
         for path in Path(order.data_directory).iterdir():  # an account's user cannot remove the directory itself
             shutil.rmtree(path) if path.is_dir() else path.unlink()
         fsync_directory(order.data_directory)
@@ -86,14 +88,14 @@ def create_clone(order: CloneOrder) -> RangeSource | None:
 
 
 def _clone_backup(order: CloneOrder, config: Config) -> RangeSource | None:
-    identities = parse_identities(order.secret_key, "restore.key") if order.secret_key else []
-    saved = EncryptingTarget(open_target(order.backup), (), identities).with_account_key(Path(order.data_directory))
+    saved = EncryptingTarget(open_target(order.backup)).with_secret_keys(order.secret_keys)
+    saved = saved.with_account_key(Path(order.data_directory))
     if order.share is not None:
         restore_share(saved.with_kms_keys(), config, *order.share)
         return None
 
     # A source that has itself just been cloned writes its mark and its wrapped key only with its first upload.
-    point = _await_upload(order, saved) if order.source_directory else RestorePoint()
+    point = _await_upload(order, saved) if order.source_directory else RestorePoint(*order.restore_point or ())
     saved = saved.with_kms_keys()
     require_mark(saved)
 

@@ -165,7 +165,9 @@ class BackupSource(msgspec.Struct, frozen=True):
 
     Attributes:
         sources: The clusters that were backed up. The KMS key of any of them may protect the backup.
-        point_arn: The recovery point of a restore job, or "" if the cluster returns with its fleet.
+        point_arn: The recovery point of a restore job, or "".
+        restore_point: The fields of a `RestorePoint`, if the operator has named the address. Without this and
+            `point_arn`, the cluster returns with its fleet.
         size_bytes: The logical size of its tables, or 0 for the present size of the source.
         is_pending: It was PENDING_DELETE when its fleet was lost.
     """
@@ -175,6 +177,12 @@ class BackupSource(msgspec.Struct, frozen=True):
     point_arn: str = ""
     size_bytes: int = 0
     is_pending: bool = False
+    restore_point: tuple[int, int] | None = None
+
+    @property
+    def is_operators(self) -> bool:
+        """Check whether `boreal service restore-cluster` has asked for it."""
+        return self.restore_point is not None
 
 
 class Failure(msgspec.Struct, frozen=True):
@@ -189,8 +197,9 @@ class CloneOrder(msgspec.Struct, frozen=True):
 
     Attributes:
         data_directory, journal_segment_bytes, kms_key: Settings of the new cluster.
-        backup, secret_key: The address of a backup to restore in place of the source, and the text of a key for it.
+        backup, secret_keys: The address of a backup to restore in place of the source, and the texts of keys for it.
             With a source, it is the archive of one that has no tables.
+        restore_point: As in `BackupSource`.
         allows_ranges: The clone may be a member without tables.
         refusal: Why it may not have all tables, or "".
         share: For a storage node, the last three arguments of `restore_share`.
@@ -205,12 +214,13 @@ class CloneOrder(msgspec.Struct, frozen=True):
     journal_segment_bytes: int
     kms_key: str = ""
     backup: str = ""
-    secret_key: str = ""
+    secret_keys: tuple[str, ...] = ()
     allows_ranges: bool = False
     refusal: str = ""
     share: tuple[int, int, int] | None = None
     archive: str = ""
     began_at: float = 0.0
+    restore_point: tuple[int, int] | None = None
 
 
 class CloneResult(msgspec.Struct, frozen=True):
@@ -356,7 +366,8 @@ class Cluster(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def is_returning(self) -> bool:
         """Check whether it is being restored with its fleet. That is tried again after any failure."""
-        return self.status == "CREATING" and self.backup is not None and not self.backup.point_arn
+        backup = self.backup
+        return self.status == "CREATING" and backup is not None and not (backup.point_arn or backup.is_operators)
 
     @property
     def journal_retention_hours(self) -> float:
@@ -466,10 +477,6 @@ class ClusterStore:
         """Return the directory that holds everything of a cluster."""
         return self._root / identifier
 
-    def unfinished_directory(self, identifier: str) -> Path:
-        """Return the directory that the first `save` of a cluster renames, with any files that are already in it."""
-        return self.directory(identifier).with_suffix(_TEMPORARY)
-
     def node_config(self, cluster: Cluster) -> Config:
         """Return the settings of the cluster's process."""
         settings, directory = self._settings, self.directory(cluster.identifier)
@@ -556,7 +563,7 @@ class ClusterStore:
 
     async def erase_set_aside(self, directory: Path) -> None:
         """Remove one of `all_set_aside`."""
-        await asyncio.to_thread(_move, directory, temporary := self.unfinished_directory(directory.name))
+        await asyncio.to_thread(_move, directory, temporary := self.directory(directory.name).with_suffix(_TEMPORARY))
         await asyncio.to_thread(shutil.rmtree, temporary)
         with contextlib.suppress(OSError):  # it has further directories
             directory.parent.rmdir()

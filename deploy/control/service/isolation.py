@@ -19,6 +19,7 @@ import tempfile
 import time
 from collections.abc import AsyncIterator, Mapping
 from pathlib import Path
+from typing import NamedTuple
 
 import msgspec
 
@@ -43,6 +44,13 @@ _PUBLIC_VARIABLES = ("JOURNAL_STREAM", "LANG", "LC_", "LD_LIBRARY_PATH", "OTEL_"
 _ROOT = Path(__file__).parents[3]
 
 
+class Reencryption(NamedTuple):
+    """The broker decrypts objects with `secret_keys`, and encrypts them to the public key of the process."""
+
+    secret_keys: tuple[str, ...]
+    recipient: str
+
+
 class Isolation:
     """The users and control groups of one service. Methods raise OSError.
 
@@ -53,7 +61,7 @@ class Isolation:
 
     Attributes:
         backup_targets: The address that each running backup may use, by its token.
-        restore_recipients: By token, the public key of each process that needs objects which `restore.key` opens.
+        reencryptions: By token, for each process that restores a backup whose secret keys it must not have.
         uploaders, writing_tokens: The identifiers of the nodes, and the tokens, that may also write.
 
     Raises:
@@ -62,7 +70,7 @@ class Isolation:
 
     def __init__(self, settings: ServiceSettings, owners: Mapping[Path, str]) -> None:
         self.backup_targets: dict[str, str] = {}
-        self.restore_recipients: dict[str, str] = {}
+        self.reencryptions: dict[str, Reencryption] = {}
         self.uploaders: set[str] = set()
         self.writing_tokens: set[str] = set()
         self._settings = settings
@@ -172,7 +180,7 @@ async def command_environment(
     directory: Path,
     owner: str,
     backup_target: str = "",
-    recipient: str = "",
+    reencryption: Reencryption | None = None,
     *,
     writes: bool = False,
 ) -> AsyncIterator[dict[str, str]]:
@@ -183,8 +191,10 @@ async def command_environment(
         return
     confinement, token = isolation.confine(directory, owner), secrets.token_hex()
     if backup_target:
-        isolation.backup_targets[token], isolation.restore_recipients[token] = backup_target, recipient
+        isolation.backup_targets[token] = backup_target
         confinement = msgspec.structs.replace(confinement, backup_token=token)
+    if reencryption is not None:
+        isolation.reencryptions[token] = reencryption
     if writes:
         isolation.writing_tokens.add(token)
     try:
@@ -192,7 +202,7 @@ async def command_environment(
     finally:
         isolation.writing_tokens.discard(token)
         isolation.backup_targets.pop(token, None)
-        isolation.restore_recipients.pop(token, None)
+        isolation.reencryptions.pop(token, None)
         await release(confinement)
 
 

@@ -21,7 +21,7 @@ from msgspec.structs import replace
 
 from deploy.control import machine
 from deploy.control.service.clusters import DATA_NAME, CloneOrder, CloneResult, Cluster, ClusterStore, Failure, Source
-from deploy.control.service.isolation import command_environment
+from deploy.control.service.isolation import Reencryption, command_environment
 from deploy.control.service.recovery_points import POINTS
 from deploy.control.service.settings import ServiceSettings
 from deploy.control.service.stream_host import StreamHost
@@ -48,6 +48,7 @@ class Lifecycle:
     Attributes:
         require_room: Raises SqlError 53100 if there is no disk space for a clone.
         on_cloned: Called when a clone has ended.
+        secret_keys: Those for each restore that the operator has requested, by cluster, until it has ended.
     """
 
     def __init__(
@@ -55,6 +56,7 @@ class Lifecycle:
     ) -> None:
         self.streams = streams
         self.on_cloned: Callable[[], None] = lambda: None
+        self.secret_keys: dict[str, list[str]] = {}
         self._settings = settings
         self._restore_key_file = settings.restore_key_file
         self.require_room: Callable[[Cluster], Awaitable[None]] = lambda _: asyncio.sleep(0)
@@ -115,6 +117,7 @@ class Lifecycle:
             if self._tasks.get(identifier) is asyncio.current_task():
                 del self._tasks[identifier]
                 self._began_at.pop(identifier, None)
+                self.secret_keys.pop(identifier, None)
 
     async def _delete(self, identifier: str) -> None:
         await self._supervisor.remove(identifier)
@@ -214,10 +217,14 @@ class Lifecycle:
         own, ranges = cluster.membership, cluster.ranges
         isolation, directory = self._store.isolation, self._store.directory(cluster.identifier)
         self._store.provide_backup_key(cluster)
-        secret_key = recipient = ""
+        restore_point = cluster.backup.restore_point if cluster.backup is not None else None
+        secret_keys, reencryption = tuple(self.secret_keys.get(cluster.identifier, ())), None
         if cluster.is_returning and self._restore_key_file.exists():
-            # That key opens the backups of all accounts, so the broker encrypts the objects again for this process.
-            secret_key, recipient = (self._restore_key_file.read_text(), "") if isolation is None else new_key()
+            secret_keys = (self._restore_key_file.read_text(),)
+        if secret_keys and isolation is not None:
+            # They may open the backups of other accounts, so the broker encrypts the objects again for this process.
+            own_key, recipient = new_key()
+            secret_keys, reencryption = (own_key,), Reencryption(secret_keys, recipient)
 
         order = CloneOrder(
             str(self._store.directory(source.identifier) / DATA_NAME) if source else "",
@@ -227,8 +234,9 @@ class Lifecycle:
             config.segments.journal_segment_bytes,
             config.encryption.kms_key,
             address,
-            secret_key,
-            allows_ranges=own is not None,
+            secret_keys,
+            allows_ranges=own is not None and restore_point is None,  # Only this host may have the keys and the files.
+            restore_point=restore_point,
             refusal=refusal,
             began_at=self._began_at.setdefault(cluster.identifier, machine.wall_seconds()),
             archive=archive if isolation is None else without_secrets(archive),
@@ -240,7 +248,7 @@ class Lifecycle:
         # After a crash, the source's event log lacks acknowledged commits until the source has run again.
         async with (
             self._supervisor.awake(source.identifier) if source else contextlib.nullcontext(),
-            command_environment(isolation, directory, cluster.owner, address or archive, recipient) as environment,
+            command_environment(isolation, directory, cluster.owner, address or archive, reencryption) as environment,
         ):
             line = msgspec.json.encode(order).decode() + "\n"
             program = machine.Program("deploy.control.service.clone_process", (), environment, line)

@@ -205,6 +205,8 @@ def rotate(data: Path | None, finish: bool, yes: bool) -> None:
             "Clients with an access key, URL or ca.pem from before the rotation will fail. Continue?", abort=True
         )
 
+    # Any host may write the state's backup, which has the new key and is also encrypted to its restore_public_key.
+    needs_saving = not finish and not all(each.host.has_restore_key for each in admin.ask(STATUS, True).hosts)
     if files is None:
         admin.ask(ROTATE, finish)
     elif finish:
@@ -215,7 +217,8 @@ def rotate(data: Path | None, finish: bool, yes: bool) -> None:
         admin = files.admin
     if not finish:
         click.echo(f"run `. {env_file}` for your new access key")
-        click.echo("unless restore_public_key is set, a restore needs the new fleet.key: `boreal fleet save-key FILE`")
+    if needs_saving:
+        click.echo("a host lacks restore_public_key, so a restore needs the new key: run `boreal fleet save-key FILE`")
 
     deadline = time.monotonic() + ROTATION_SECONDS_MAX
     while (answer := admin.ask(ROTATION_STAGE, True))[0] in ("starting", "finishing"):

@@ -39,6 +39,9 @@ UNREACHABLE_SECONDS_MAX = 15.0
 """How long the command keeps asking after an error, for example during an election."""
 
 Send = Callable[[ErasureOrder], ErasureStatus]
+CheckBackup = Callable[[str, ErasureStatus, bool], str]
+"""Describes the backup at an address after all nodes have finished. With True it expires it, or raises BorealError."""
+_CLEAN, _NOT_CLEAN = "holds no erased values", "still holds old values; --expire-backups deletes them"
 _STATES = {
     "finished": "finished",
     "silent": "no report yet; it may be down, or run a release without erasure",
@@ -131,7 +134,8 @@ def erase(
     data is not changed. The journal's last 15 minutes (three times conflict_window_seconds) are always kept, so erasing
     up to now takes that long. Nodes that are down erase when they return.
 
-    With --cluster and an operator's dsql.env, all but --expire-backups works from any machine.
+    With --cluster and an operator's dsql.env, the command works from any machine. The hosts then check and expire
+    the backups in their backup_target.
 
     Exit status: 0 if every node has finished, even if backups or branches still hold old values; 1 otherwise.
     """
@@ -140,24 +144,21 @@ def erase(
     directory = None
     if cluster is None or data is not None or not is_fleet_elsewhere():
         become_account(directory := node_directory(data, cluster))
-    elif expire_backups:
-        raise click.UsageError("--expire-backups needs a member's files: run it on a host that `boreal status` lists")
     before_us = _parse_time(before) if before is not None else 0
     losses = [f"erase all history before {before}"] if before_us else []
     losses += ["invalidate the slots that need it"] * expire_slots + ["delete earlier restore points"] * expire_backups
     question = f"Irrevocably {', and '.join(losses)}, in the cluster {f'of {directory}' if directory else cluster}?"
     if losses and not yes and not click.confirm(question, err=True):
         raise CommandError("nothing was changed", "Answer y, or pass --yes.")
-    with _at_node(directory) if directory else _in_fleet(cluster or "") as send:
+    with _at_node(directory) if directory else _in_fleet(cluster or "") as (send, check_backup):
         status = send(ErasureOrder(before_us))
         if not status.before_us:
             raise CommandError("no erasure has been requested", "Give a time with --before.")
         click.echo(f"erasing the history before {exact_time(status.before_us)}", err=True)
         status = _wait(send, status, seconds_max, expire_slots)
         unfinished = _unfinished(status)
-        expired_from = directory if expire_backups else None
         backups = {
-            target: "may hold old values" if unfinished else _check_backup(target, status, expired_from)
+            target: "may hold old values" if unfinished else check_backup(target, status, expire_backups)
             for target in targets or status.backups
         }
     if as_json:
@@ -179,15 +180,16 @@ def erase(
 
 
 @contextmanager
-def _at_node(directory: Path) -> Iterator[Send]:
+def _at_node(directory: Path) -> Iterator[tuple[Send, CheckBackup]]:
     with keep_awake(directory):
         update_branches(directory)
-        yield partial(send_erasure_request, directory)
+        yield partial(send_erasure_request, directory), partial(_check_backup, directory)
 
 
 @contextmanager
-def _in_fleet(cluster: str) -> Iterator[Send]:
-    from deploy.control.fleet.commands import ERASE_HISTORY, ERASURE_STATUS
+def _in_fleet(cluster: str) -> Iterator[tuple[Send, CheckBackup]]:
+    from deploy.control.fleet.commands import CHECK_ERASED, ERASE_HISTORY, ERASURE_STATUS, EXPIRE_ERASED, BackupCheck
+    from deploy.control.fleet.links import Unavailable
     from deploy.control.service.client import cluster_id
 
     admin, identifier = fleet_admin(None), cluster_id(fleet_client(None).locate(cluster)[1])
@@ -197,7 +199,22 @@ def _in_fleet(cluster: str) -> Iterator[Send]:
             return admin.ask(ERASURE_STATUS, identifier)
         return admin.ask(ERASE_HISTORY, (identifier, order))
 
-    yield send
+    def check_backup(address: str, _: ErasureStatus, expires: bool) -> str:
+        check = BackupCheck(identifier, address.rstrip("/"))
+        try:
+            if not admin.ask(CHECK_ERASED, check):
+                return _CLEAN
+        except Unavailable as error:
+            if expires:
+                raise
+            return f"may hold old values; it could not be read: {error}"
+        if not expires:
+            return _NOT_CLEAN
+        while not admin.ask(EXPIRE_ERASED, check):
+            click.echo(f"backup {address}: taking a base snapshot", err=True)
+        return "expired; restorable from now on"
+
+    yield send, check_backup
 
 
 def _parse_time(text: str) -> int | Literal["now"]:
@@ -239,19 +256,19 @@ def _wait(send: Send, status: ErasureStatus, seconds_max: float, expires_slots: 
     return status
 
 
-def _check_backup(address: str, status: ErasureStatus, expired_from: Path | None) -> str:
-    """Describe a backup after all nodes have finished. Expire it if given a directory, which may raise BorealError."""
+def _check_backup(directory: Path, address: str, status: ErasureStatus, expires: bool) -> str:
+    """Implement `CheckBackup` with the files of a member."""
     from deploy.server.backup.listing import exact_time
     from deploy.server.backup.prune import expire_erased, predates_erasure
 
     try:
         target = open_backup(address)
         if not predates_erasure(target, status.journal_begins, status.finished_us):
-            return "holds no erased values"
+            return _CLEAN
     except (BorealError, OSError) as error:
-        if expired_from is not None:
+        if expires:
             raise
         return f"may hold old values; it could not be read: {explain(error)}"
-    if expired_from is None:
-        return "still holds old values; --expire-backups deletes them"
-    return f"expired; restorable from {exact_time(expire_erased(target, expired_from).commit_ts)}"
+    if not expires:
+        return _NOT_CLEAN
+    return f"expired; restorable from {exact_time(expire_erased(target, directory).commit_ts)}"

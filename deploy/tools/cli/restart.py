@@ -29,8 +29,8 @@ def restart(names: tuple[str, ...], data: Path | None) -> None:
     """Restart the service on these hosts, or on all, one at a time.
 
     Each host hands over its votes, lets open transactions finish, and must have caught up before the next one stops.
-    A host is skipped if it is down, or if a cluster could not do without it. The only host of a fleet is restarted,
-    although its clusters pause.
+    A host is skipped if it is down, or if a cluster could not do without it: immediately if another host is down,
+    and otherwise after 30 s. The only host of a fleet is restarted, although its clusters pause.
 
     Under systemd the service exits and is started again, with the present /etc/boreal/service.env. Anywhere else it
     restarts itself, and reads its configuration file again, but keeps its environment.
@@ -53,18 +53,18 @@ def restart(names: tuple[str, ...], data: Path | None) -> None:
 
 def _restart(admin: FleetAdmin, host_id: str) -> str:
     """Restart a host and wait for it. Return why that has not been done, or "". Raise CommandError if it stays down."""
-    from deploy.control.fleet.absence import DOWN, WORKING, absence_obstacle
+    from deploy.control.fleet.absence import DOWN, WORKING, absence_obstacle, lasting_obstacle
     from deploy.control.fleet.commands import RESTART
     from deploy.control.fleet.links import Unavailable
 
     def own(status: FleetStatus) -> HostStatus | None:
         return next((each for each in status.hosts if each.host.name == host_id), None)
 
-    def obstacle(status: FleetStatus) -> str:
-        return absence_obstacle(status, host_id)
+    def passing_obstacle(status: FleetStatus) -> str:
+        return "" if lasting_obstacle(status, host_id) else absence_obstacle(status, host_id)
 
-    status, reason = _poll(admin, obstacle, SETTLE_SECONDS_MAX)
-    if status is None or reason:
+    status, reason = _poll(admin, passing_obstacle, SETTLE_SECONDS_MAX)
+    if status is None or (reason := reason or lasting_obstacle(status, host_id)):
         return reason
     if (before := own(status)) is None or before.state in DOWN:
         return "it is down"

@@ -5,19 +5,21 @@ from __future__ import annotations
 import functools
 import json
 import os
+import re
 import shlex
 import sys
 import time
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, TextIO
+from typing import TYPE_CHECKING, Any, Literal, TextIO
 
 import click
 
-from deploy.tools.cli.backup import key_option, open_backup, progress_bars, restore_point_option
-from deploy.tools.cli.discovery import fleet_client, fleet_directory, through_hosts
+from deploy.tools.cli.backup import key_option, restore_point_option
+from deploy.tools.cli.discovery import fleet_client, through_hosts
 from deploy.tools.cli.errors import CommandError, errors_as_json
+from deploy.tools.cli.fleet_admin import FleetAdmin, fleet_admin
 from deploy.tools.cli.options import directory_option, json_option, option
 from deploy.tools.cli.sql import run_statements
 
@@ -191,6 +193,13 @@ def create_cluster(
 @click.option("--witness-region", default="", metavar="NAME", help="With one --peer-region: the witness's region.")
 @click.option("--profile", type=_PROFILES, help="Whose behavior clients see; by default, the service's profile.")
 @click.option("--kms-key", metavar="URI", help="The new cluster's key; by default, the backup's or else the service's.")
+@option("--account", default="000000000000", metavar="DIGITS", help="The account that gets the cluster.")
+@click.option(
+    "--host",
+    default="",
+    metavar="HOST",
+    help="The host that reads the backup [default: that of --data, or one in AWS_REGION].",
+)
 @_data
 def restore_cluster(
     target: str,
@@ -198,38 +207,60 @@ def restore_cluster(
     key: Path | None,
     peers: tuple[str, ...],
     witness_region: str,
-    profile: str | None,
+    profile: Literal["postgres", "dsql", "dsql-strict"] | None,
     kms_key: str | None,
+    account: str,
+    host: str,
     data: Path | None,
 ) -> None:
     """Restore the backup in TARGET as a new cluster, print its ID, and wait until it is ACTIVE.
 
-    The backup may be of any node or cluster. Run the command on the service's host, as its user or as root. In a fleet,
-    the cluster gets the region of that host.
+    The backup may be of any node or cluster. The command needs an operator's key. A host reads TARGET with the
+    service's credentials, so a directory must be on that host. The cluster gets the region of that host.
 
     A backup has no profile, name or owner's password. For a cluster from `boreal cluster create`, add
     `--profile postgres`, and then run `boreal cluster url ID --new-password`.
     """
-    from deploy.control.service.backup_keys import secret_keys_for
-    from deploy.control.service.client import ServiceClient
-    from deploy.control.service.restores import Request, restoring
-    from deploy.control.service.settings import ServiceSettings
-    from deploy.server.backup.create import read_mark
-    from deploy.server.backup.planning import RestorePoint, parse_restore_point
-    from deploy.server.backup.restore import restore
+    from deploy.control.fleet.commands import CHANGE_CLUSTER, RESTORE_CLUSTER, RESTORE_PROGRESS, RestoreOrder
+    from deploy.server.backup.encryption import read_identities
+    from deploy.server.backup.status_file import recorded_address, without_secrets
 
-    point = parse_restore_point(at) if at else RestorePoint()
-    client = ServiceClient.find(data := fleet_directory(data).absolute())
-    backup = open_backup(target, key=key).with_kms_keys()
-    if key is None and (mark := read_mark(backup)) is not None and mark.recipients:
-        backup = backup.with_secret_keys(secret_keys_for(ServiceSettings(data_directory=str(data)), mark.recipients))
-    request = Request(
-        client.key_id, peers, witness_region, profile or "", kms_key or min(backup.kms_keys(), default="")
+    if not re.fullmatch("[0-9]{12}", account):
+        raise click.UsageError("an account has 12 digits")
+    if without_secrets(target) != target:  # The audit log and the cluster's record have the address.
+        raise click.UsageError("TARGET must have no credentials: put them into the hosts' service.env")
+    read_identities(key)  # A wrong file is not sent.
+    secret = key.read_text() if key is not None else ""
+    order = RestoreOrder(
+        recorded_address(target), account, at, peers, witness_region, profile or "", kms_key or "", secret
     )
-    with restoring(data, request) as (identifier, config), progress_bars() as bars:
-        restore(backup, config, point, is_recent=False, progress=bars)
+
+    admin = fleet_admin(data)
+    identifier = admin.ask(RESTORE_CLUSTER, order, host=host or _host_in_region(admin))
     click.echo(identifier)
-    _wait_until_active(client, client.call("GetCluster", identifier=identifier))
+    while (progress := admin.ask(RESTORE_PROGRESS, identifier))[0] == "CREATING":
+        time.sleep(POLL_SECONDS)
+    status, reason = progress
+    if status == "FAILED":  # It has no data, and the account's own key may not be at hand to delete it.
+        admin.ask(CHANGE_CLUSTER, ("DeleteCluster", identifier))
+    if status != "ACTIVE":
+        raise CommandError(
+            f"could not restore cluster {identifier}: {reason or 'it was deleted'}",
+            "The cluster has been deleted. Check TARGET, --at and --key, and try again.",
+        )
+
+
+def _host_in_region(admin: FleetAdmin) -> str:
+    """Return a host in the client's region that can take a node, or "" for the host whose directory is used."""
+    from deploy.control.fleet.commands import STATUS
+
+    if isinstance(admin.route, Path):
+        return ""
+    region = admin.route.addresses.region
+    hosts = [each for each in admin.ask(STATUS, True).hosts if each.host.region == region]
+    if not (usable := [each for each in hosts if each.state == "up" and not each.host.is_draining]):
+        raise CommandError(f"no host in {region} is up and has room", "See `boreal status`, and name one with --host.")
+    return min(usable, key=lambda each: each.node_count).host.name
 
 
 def _wait_until_active(client: ServiceClient, cluster: Response) -> Response:

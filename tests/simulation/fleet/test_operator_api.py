@@ -12,6 +12,7 @@ import os
 import re
 import shutil
 import time
+from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -27,20 +28,27 @@ from deploy.control.fleet.commands import (
     RESTART,
     STATUS,
     TOKEN,
+    FleetStatus,
     NewKey,
     OnBehalf,
 )
 from deploy.control.fleet.links import Unavailable
+from deploy.control.fleet.state_backup import read_saved_state
 from deploy.control.fleet.status import StatusJudge
 from deploy.control.service.client import HostAddress, ServiceError, hosts_variables
+from deploy.control.service.fleet_keys import FleetKeys
 from deploy.control.service.settings import HOST_NAME_FILE_NAME, ServiceSettings
+from deploy.server.backup.encryption import new_key
 from deploy.server.client_environment import key_variables
 from deploy.tools.cli.fleet_admin import fleet_admin
 from frontend.wire.auth.access_keys import DEFAULT_ACCOUNT, OPERATOR_ACTION, AccessKey, Trust
+from journal.channel import SILENT_SECONDS
+from tests.deploy.control.fleet.test_encrypted_backups import has_plain
 from tests.simulation.fleet import faults
 from tests.simulation.fleet.fleet import EAST, OHIO, REGIONS, WAN_SECONDS, WEST
 from tests.simulation.fleet.launcher import simulated
 from tests.simulation.fleet.scenarios import Fleet, boreal, until
+from tests.simulation.fleet.system.boreal import BUCKET_URL
 from tests.simulation.fleet.system.kernel import Process, kernel
 
 
@@ -64,6 +72,14 @@ def source(fleet: Fleet) -> Path:
         DSQL_PGSSLROOTCERT=str(kept / "ca.pem"),
     )
     return kept
+
+
+def create_shop(fleet: Fleet, *options: str) -> str:
+    """Create a cluster as an operator does, and return its ID in the first region."""
+    boreal("cluster", "create", "shop", *options)
+    fleet.settle()
+    [identifier] = [key for key, name in fleet.status().cluster_names.items() if name == "shop"]
+    return str(identifier)
 
 
 def audited(fleet: Fleet, name: str) -> list[dict[str, object]]:
@@ -143,6 +159,76 @@ def test_only_an_operators_key_reaches_the_requests() -> None:
         assert "security token" in boreal("status", status=1)
 
 
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+@simulated
+def test_an_operator_restores_a_backup_as_a_new_cluster() -> None:
+    secret, public = new_key()
+    with deployed(*REGIONS, EAST, backup_target=BUCKET_URL, backup_encrypt_to=(public,), idle_seconds=1) as fleet:
+        (key := source(fleet) / "backup.key").write_text(secret)
+        shop = create_shop(fleet, "--multi-region")
+        old = fleet.client().get_cluster(identifier=shop)
+        fleet.run(0, old, "CREATE TABLE t AS SELECT 1 AS n")
+        time.sleep(2)
+        between = datetime.fromtimestamp(time.time(), UTC).isoformat()
+        time.sleep(2)
+        fleet.run(0, old, "INSERT INTO t VALUES (2)")
+        fleet.sleep()  # A cluster uploads its commits before it sleeps.
+        regions = "--peer-region", OHIO, "--witness-region", WEST
+        restore = "service", "restore-cluster", f"{BUCKET_URL}/fleet/{shop}", *regions
+
+        # The first host is down, so the request is forwarded to the region's other one.
+        fleet.kill(0)
+        until(lambda: f"host {fleet.name(0)} is silent" in fleet.status().problems)
+        earlier = boreal(*restore, "--key", key, "--at", between).strip()
+        assert fleet.run(3, fleet.client(number=3).get_cluster(identifier=earlier), "TABLE t") == [(1,)]
+        fleet.start(0)
+
+        # A failure leaves no cluster behind.
+        assert "cannot decrypt" in boreal(*restore, status=1)
+        assert "could not restore" in boreal(*restore, "--key", key, "--at", "2001-01-01T00:00:00Z", status=1)
+        assert "holds no backup" in boreal(*restore[:2], f"{BUCKET_URL}/missing", *regions, status=1)
+        assert "no credentials" in boreal(*restore[:2], "s3://ada:hunter2@backups", status=2)
+        assert {each.key for each in fleet.status().placements} == {"system", shop, earlier}
+
+        # A tenant may not read the hosts' bucket, but may be given a cluster.
+        tenant = fleet.services[0].keys.create("admin", account="222222222222", actions=["*", OPERATOR_ACTION])
+        fleet.host(0).ask(PUBLISH, True)
+        given = boreal(*restore, "--key", key, "--account", tenant.account).strip()
+        assert fleet.services[0].client(tenant).get_cluster(identifier=given)["status"] == "ACTIVE"
+        os.environ.update(key_variables(tenant))
+        assert "is not an operator" in boreal(*restore, "--key", key, "--host", fleet.name(0), status=1)
+
+        done = [each for each in audited(fleet, "FleetRestoreCluster") if "errorCode" not in each]
+        assert len(done) == 4
+        assert all(fleet.services[0].key.id in str(each) and BUCKET_URL in str(each) for each in done)
+        files = [file for number in range(4) for file in fleet.data(number).rglob("*") if file.is_file()]
+        assert not [file for file in files if re.search(f"{secret}|hunter2".encode(), file.read_bytes())]
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+@simulated
+def test_an_operator_removes_erased_values_from_the_backup() -> None:
+    value = "a value that must be forgotten"
+    with deployed(*[EAST] * 3, backup_target=BUCKET_URL, cluster_settings={"conflict_window_seconds": 5}) as fleet:
+        source(fleet)
+        shop = create_shop(fleet)
+        cluster, bucket = fleet.client().get_cluster(identifier=shop), fleet.root / "backups"
+        fleet.run(0, cluster, f"CREATE TABLE t AS SELECT '{value}' AS v")
+        fleet.run(0, cluster, "DELETE FROM t")
+        until(lambda: has_plain(bucket, value))
+
+        erase = "data", "history", "erase", "--cluster", "shop", "--yes"
+        assert "still holds old values" in boreal(*erase, "--before", "now")
+        assert "no available host backs" in boreal(*erase, "--expire-backups", "--backup", "s3://other", status=1)
+        assert has_plain(bucket, value)
+        assert "expired" in boreal(*erase, "--expire-backups")
+        assert not has_plain(bucket, value)
+        assert "holds no erased values" in boreal(*erase)
+        assert audited(fleet, "FleetExpireErasedBackup")
+
+
 @simulated
 def test_hosts_have_the_operators_names() -> None:
     with deployed(*REGIONS, WEST) as fleet:
@@ -213,6 +299,41 @@ def test_restarts_and_removals_that_the_fleet_cannot_bear_are_refused() -> None:
         boreal("fleet", "remove", "west1")
 
 
+@pytest.mark.parametrize("is_powered_off", [False, True])
+@pytest.mark.parametrize("down", [0, 2])
+@simulated
+def test_a_restart_is_refused_promptly_while_a_needed_host_is_down(down: int, is_powered_off: bool) -> None:
+    with deployed(*REGIONS, idle_seconds=3600) as fleet:
+        source(fleet)
+        name_hosts(fleet, "east1", "ohio1", "west1")
+        create_shop(fleet, "--multi-region")
+        (fleet.power_off if is_powered_off else fleet.kill)(down)
+        time.sleep(SILENT_SECONDS + 2)
+        for names in (["ohio1"], []):
+            began = kernel.now
+            assert "would have no quorum, because" in boreal("fleet", "restart", *names, status=1)
+            assert kernel.now - began < 5, kernel.now - began
+
+
+@simulated
+def test_a_restart_waits_for_a_host_that_is_catching_up() -> None:
+    with deployed(*REGIONS, idle_seconds=3600) as fleet:
+        source(fleet)
+        name_hosts(fleet, "east1", "ohio1", "west1")
+        ready_at, completed = kernel.now + 15, StatusJudge.completed
+
+        def with_late_host(judge: StatusJudge, status: FleetStatus) -> FleetStatus:
+            if kernel.now < ready_at:
+                status.hosts[2].state, status.problems = "starting", ["host west1 is starting"]
+            return completed(judge, status)
+
+        pytest.MonkeyPatch().setattr(StatusJudge, "completed", with_late_host)
+        computers = fleet.simulated.computers(fleet.simulated.hosts)
+        with faults.recorded("upgrade", computers, computers, "all hosts"):
+            assert "ohio1 is up" in boreal("fleet", "restart", "ohio1")
+        assert kernel.now > ready_at
+
+
 @simulated
 def test_what_a_lost_disks_key_has_added_prevents_a_rotation() -> None:
     with deployed(*REGIONS, WEST) as fleet:
@@ -231,6 +352,17 @@ def test_what_a_lost_disks_key_has_added_prevents_a_rotation() -> None:
         doubts = boreal("fleet", "rotate", "--data", fleet.data(0), status=1).splitlines()
         for name in (key_id, newcomer.name):
             assert any(f"confirm {name}`" in each and "the API, with a key" in each for each in doubts)
+
+
+@pytest.mark.parametrize("has_key", [False, True])
+@simulated
+def test_a_rotation_asks_to_save_the_key_only_if_a_restore_needs_it(has_key: bool) -> None:
+    secret, public = new_key()
+    with deployed(*REGIONS, backup_target=BUCKET_URL, restore_public_key=public * has_key) as fleet:
+        assert ("save-key" in boreal("fleet", "rotate", "--data", fleet.data(0))) != has_key
+        if has_key:
+            current, bucket = fleet.settings(0).read_fleet_key().current, str(fleet.root / "backups")
+            until(lambda: current in FleetKeys.parse(read_saved_state(bucket, secret).fleet_key).all)
 
 
 def name_hosts(fleet: Fleet, *names: str) -> None:

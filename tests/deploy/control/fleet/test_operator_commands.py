@@ -37,6 +37,7 @@ ADMINISTRATION = {
     "sql": ("shop -c SELECT(6*7)", "42"),
     "service sql": ("shop -c SELECT(6*7)", "42"),
     "service bill": ("--by cluster", "Total"),
+    "service restore-cluster": ("/missing", "holds no backup"),
     "data history erase": ("--cluster shop --before now --yes --timeout 0", "erasing the history before"),
     "fleet status": ("shop", "full (member)"),
     "fleet quota": ("222222222222 clusters=77", "77"),

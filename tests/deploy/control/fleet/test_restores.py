@@ -6,8 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from deploy.control.service.client import ServiceError
-from deploy.control.service.restores import Request, restoring
 from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Fleet, boreal, until
 from tests.deploy.control.service.aws import Service
 from tests.server import ScaleOut, Server
@@ -22,9 +20,9 @@ def test_a_node_moves_into_a_service(tmp_path: Path) -> None:
         boreal("data", "backup", tmp_path / "backup", "--data", node.data)
     with Service(tmp_path) as service:
         restore = ("service", "restore-cluster", tmp_path / "backup", "--data", service.directory)
-        request = Request(service.key.id, (OHIO,), WEST)
-        with pytest.raises(ServiceError, match="needs hosts in three regions"), restoring(service.directory, request):
-            pass
+        assert "needs hosts in three regions" in boreal(
+            *restore, "--peer-region", OHIO, "--witness-region", WEST, status=1
+        )
         boreal(*restore, "--at", "2001-01-01T00:00:00Z", status=1)
         until(lambda: not any((service.directory / "clusters").iterdir()))
         with service.connect(service.client().get_cluster(identifier=boreal(*restore).strip())) as connection:

@@ -23,10 +23,11 @@ from deploy.control.service import broker
 from deploy.control.service.channel import CLUSTER_CODEC, MESSAGE_BYTES_MAX, SERVICE_CODEC, Forked, Status, Stopped
 from deploy.control.service.child import Child
 from deploy.control.service.clusters import ClusterStore
+from deploy.control.service.isolation import Reencryption
 from deploy.control.service.processes import SystemProcesses
 from deploy.control.service.settings import ServiceSettings
 from deploy.server.admin.api import SOCKET_NAME
-from deploy.server.backup.encryption import EncryptingTarget, make_key, new_key, parse_identities
+from deploy.server.backup.encryption import EncryptingTarget, new_key, parse_identities
 from deploy.server.backup.target import open_target
 from deploy.server.config import ConfigError
 from frontend.offload.channel import PICKLE, Channel
@@ -81,13 +82,12 @@ def test_the_broker_does_not_open_a_file_of_the_kernel(tmp_path: Path) -> None:
 
 def test_a_confined_restore_needs_only_keys_of_its_own(tmp_path: Path) -> None:
     (own, recipient), (wrapped, for_kms), content = new_key(), new_key(), os.urandom(300_000)
-    service = Mock(open_target=open_target, restore_key_file=tmp_path / "restore.key")
-    service.isolation = Mock(
-        backup_targets={"token": str(tmp_path)}, restore_recipients={"token": recipient}, writing_tokens=set()
-    )
+    service, (operators, for_operator) = Mock(open_target=open_target), new_key()
+    reencryptions = {"token": Reencryption((operators,), recipient)}
+    service.isolation = Mock(backup_targets={"token": str(tmp_path)}, reencryptions=reencryptions, writing_tokens=set())
     service.store.directory.return_value = tmp_path
     service.isolation.user_id.return_value, target = os.geteuid(), open_target(str(tmp_path))
-    for public, secret in ((make_key(service.restore_key_file), own), (for_kms, wrapped)):
+    for public, secret in ((for_operator, own), (for_kms, wrapped)):
         EncryptingTarget(target, [public]).put("saved.age", [content])
         with (tmp_path / "copy.age").open("wb") as file:
             (call := broker._Call(service, Mock(), [file.fileno()], Mock())).get_object("token", "saved.age")
