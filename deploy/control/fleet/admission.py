@@ -8,6 +8,7 @@ import logging
 import re
 import ssl
 from collections.abc import Callable
+from typing import Annotated
 
 import msgspec
 from msgspec.structs import replace
@@ -18,6 +19,7 @@ from deploy.control.fleet.commands import CONFIRM, FORCE_REMOVE
 from deploy.control.fleet.context import HostContext
 from deploy.control.fleet.fencing import require_not_fenced
 from deploy.control.fleet.host_keys import JOIN, HostKey, fingerprint, name_in, peer_certificate
+from deploy.control.fleet.host_labels import NAMES, own_name
 from deploy.control.fleet.identity import own_host
 from deploy.control.fleet.join_tokens import JoinTokens, token_id
 from deploy.control.fleet.links import Unavailable, shared_settings
@@ -29,7 +31,7 @@ from deploy.control.fleet.trust import JOIN_HINT, Admissions, Trust
 from deploy.control.service.audit import record_action
 from deploy.control.service.clusters import SYSTEM
 from deploy.control.service.fleet_keys import FleetKeys, key_id
-from deploy.control.service.settings import ServiceSettings
+from deploy.control.service.settings import HOST_NAME_PATTERN, ServiceSettings
 from deploy.server.config import JOIN_TOKEN_VARIABLE, ConfigError
 from frontend.wire.auth.access_keys import AccessKeys
 from journal.durable_files import replace_file
@@ -72,6 +74,7 @@ class _Request(msgspec.Struct):
         fleet: Identifies the first key that the joining host has from earlier, or is empty.
         proofs_for: The ID of a reusable token, if only `_Reply.proofs` are wanted.
         shared_settings: Those of the joining host, or "" if they are not to be checked.
+        host_name: The operator's name for it, or "". The others need that before the host can commit it itself.
     """
 
     secret: bytes
@@ -81,6 +84,7 @@ class _Request(msgspec.Struct):
     proofs_for: str = ""
     is_reusable: bool = False
     shared_settings: str = ""
+    host_name: Annotated[str, msgspec.Meta(pattern=HOST_NAME_PATTERN)] = ""
 
 
 class _Reply(msgspec.Struct):
@@ -132,7 +136,7 @@ async def join(settings: ServiceSettings, token: str) -> None:
     fleet = key_id(settings.read_fleet_key().all[0]) if is_returning else ""
 
     key = HostKey(own.name)
-    request = _Request(secret, key.certificate, f"{own.address}:{own.port}", fleet)
+    request = _Request(secret, key.certificate, f"{own.address}:{own.port}", fleet, host_name=own_name(settings))
     if is_reusable:
         request = replace(request, is_reusable=True, shared_settings=shared_settings(settings))
         reply = await _ask_any(list(dict.fromkeys([*addresses, *settings.fleet_seeds])), expected, request)
@@ -322,7 +326,8 @@ class HostAdmission:
         if request.fleet not in ("", key_id(state.fleet_keys.all[0])):
             return _Reply("this directory has the fleet.key of another fleet; use an empty one")
         if name in self._links.present:
-            return _Reply(f"this directory is a copy of that of host {name}, which is running; use an empty one")
+            shown = self._names.of(name)
+            return _Reply(f"this directory is a copy of that of host {shown}, which is running; use an empty one")
         admission = Admission(self._trust.key.admit(request.certificate), request.address)
 
         async def work() -> FleetKeys:
@@ -331,11 +336,13 @@ class HostAdmission:
                 raise Unavailable(_REUSABLE_ENDED if request.is_reusable else _TOKEN_ENDED)
             keys = state.fleet_keys  # after the commit, they may include that of a rotation which is about to start
             changes: Changes = {(ADMISSIONS.name, name): admission, (ORIGINS.name, name): origin}
+            if request.host_name:
+                changes[NAMES.name, name] = request.host_name
             await self._control.commit(changes | self._draining(name, False) | self._first_join())
             return keys
 
         keys = await self._control.transact(work)
-        details = {"host": name, "address": request.address, "token": token_id(request.secret)}
+        details = {"host": self._names.of(name), "address": request.address, "token": token_id(request.secret)}
         await asyncio.to_thread(record_action, self._directory, "JoinHost", details)
         if state.read(ADMISSIONS).get(name) != admission:
             return _Reply("the host was removed, or the fleet's key was rotated, while it was joining")

@@ -14,6 +14,7 @@ from functools import partial
 from pathlib import Path
 
 import msgspec
+from msgspec.structs import replace
 
 from deploy.control import machine
 from deploy.control.fleet.commands import BUNDLE, LIST_HOSTS, LOG, BundlePart, LogQuery
@@ -56,9 +57,10 @@ class Diagnostics:
         since = machine.wall_seconds() - query.age_seconds_max
         read = partial(log_copy.read, self._context.settings.directory, since, query.level_min, query.count_max)
         try:
-            return await machine.in_thread(self._log_thread, read, LOG_BYTES_MAX)
+            entries = await machine.in_thread(self._log_thread, read, LOG_BYTES_MAX)
         except OSError as error:
             raise Unavailable(f"could not read the log: {error}") from error
+        return [replace(each, text=self._context.names.in_text(each.text)) for each in entries]
 
     async def _bundle(self, placements: list[str]) -> list[BundlePart]:
         settings, supervisor = self._context.settings, self._context.supervisor
@@ -89,7 +91,8 @@ class Diagnostics:
         for name, future in futures.items():
             is_late = future.cancel()
             parts += [BundlePart(name, "", f"timed out after {SECONDS_MAX:g} s")] if is_late else future.result()
-        return parts
+        in_text = self._context.names.in_text
+        return [replace(each, content=in_text(each.content)) if each.name == "log.txt" else each for each in parts]
 
 
 def _part[Subject](name: str, collect: Callable[[Subject], str], subject: Subject) -> list[BundlePart]:

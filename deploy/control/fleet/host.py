@@ -427,7 +427,7 @@ class FleetHost:
     async def _status(self, _: bool) -> FleetStatus:
         # The survey outlasts the connections to silent hosts, so the request for tokens does not wait for those too.
         status = await self._survey()
-        status.warnings.extend(await self._admission.tokens.warnings())
+        status.warnings.extend(map(self.names.in_text, await self._admission.tokens.warnings()))
         return status
 
     async def _survey(self) -> FleetStatus:

@@ -2,7 +2,8 @@
 
 Inside the fleet a host is only its random `Host.name`, because one that has lost its disk must return as another. Code
 puts that ID into its sentences, and `HostLabels.in_text` replaces it where they leave: in the log, the status, the
-console and the errors of commands. That also covers the sentences of hosts that run release 0.2.0.
+console and the errors of commands. That also covers the sentences of hosts that run release 0.2.0. The stored copy of
+the log keeps the IDs until it is read, so it also has the names that a host has learned later.
 """
 
 from __future__ import annotations
@@ -72,12 +73,14 @@ class HostLabels:
 
     def changes(self, host_id: str, settings: ServiceSettings) -> Changes:
         """Return the change that gives a host the name in its settings or its directory, if it has another."""
-        name = settings.host_name or _name_in_file(settings) or None
+        name = own_name(settings) or None
         return {} if self._state.read(NAMES).get(host_id) == name else {(NAMES.name, host_id): name}
 
 
-def _name_in_file(settings: ServiceSettings) -> str:
-    """Return the name that `boreal fleet deploy` has given. Release 0.2.0 would refuse the setting."""
+def own_name(settings: ServiceSettings) -> str:
+    """Return this host's name, or "". `boreal fleet deploy` writes a file, because release 0.2.0 lacks the setting."""
+    if settings.host_name:
+        return settings.host_name
     try:
         text = (settings.directory / HOST_NAME_FILE_NAME).read_text("ascii", "replace").strip()
     except FileNotFoundError:
@@ -85,14 +88,22 @@ def _name_in_file(settings: ServiceSettings) -> str:
     return text if re.match(HOST_NAME_PATTERN, text) else ""  # A bad name must not stop the host's other changes.
 
 
-class LogNames(logging.Filter):
+class LogNames:
     """Shows the operator's names in a log, once `in_text` has been set to that of the host's `HostLabels`."""
 
     def __init__(self) -> None:
-        super().__init__()
         self.in_text: Callable[[str], str] = str
 
-    def filter(self, record: logging.LogRecord) -> bool:
-        if isinstance(record.args, tuple):
-            record.args = tuple(self.in_text(each) if isinstance(each, str) else each for each in record.args)
-        return True
+    def install(self, handler: logging.Handler) -> None:
+        """Apply the names to all that a handler writes, which includes the texts of errors and their tracebacks."""
+        handler.setFormatter(_Renaming(handler.formatter or logging.Formatter(), self))
+
+
+class _Renaming(logging.Formatter):
+    def __init__(self, inner: logging.Formatter, names: LogNames) -> None:
+        super().__init__()
+        self._inner = inner
+        self._names = names
+
+    def format(self, record: logging.LogRecord) -> str:
+        return self._names.in_text(self._inner.format(record))

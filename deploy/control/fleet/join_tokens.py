@@ -69,6 +69,7 @@ class JoinTokens:
 
     def __init__(self, context: HostContext, trust: Trust) -> None:
         settings, links = context.settings, context.links
+        self._names = context.names
         self._directory = settings.directory
         self._has_address = bool(settings.fleet_host)
         self._state = context.state
@@ -79,7 +80,7 @@ class JoinTokens:
         self._grants: dict[str, Grant] = {}  # by the hash of a token's secret
         links.serve_with_channel(TOKEN, self._issue)
         links.serve_with_channel(REUSABLE_TOKEN, self._issue_reusable)
-        links.serve(LIST_TOKENS, self._list)
+        links.serve(LIST_TOKENS, self._list_for_operator)
         links.serve(REVOKE_TOKEN, self._revoke)
         links.serve(_OWN_TOKENS, self._list_own)
         links.serve(_REVOKE_OWN, self._revoke_own)
@@ -142,7 +143,7 @@ class JoinTokens:
         if len(self._grants) > TOKENS_MAX:
             del self._grants[next(iter(self._grants))]
 
-        details = {"token": token_id(secret.encode()), "requester": name_in(requester)}
+        details = {"token": token_id(secret.encode()), "requester": self._names.of(name_in(requester))}
         await asyncio.to_thread(record_action, self._directory, "CreateJoinToken", details)
         address, port = self._links.present[self._links.name].address
         return f"{address}:{port}/{fingerprint(self._trust.key.certificate)}/{secret}"
@@ -162,7 +163,7 @@ class JoinTokens:
             await self._control.commit(ended | {(REUSABLE_TOKENS.name, digest): token})
 
         await self._control.transact(work)
-        details = {"token": name, "requester": origin.host, "reusable": "true"}
+        details = {"token": name, "requester": self._names.of(origin.host), "reusable": "true"}
         await asyncio.to_thread(record_action, self._directory, "CreateJoinToken", details)
         if digest not in valid_tokens(state):
             raise Unavailable("the fleet's key has been rotated, or the caller has lost its access, in the meantime")
@@ -199,6 +200,11 @@ class JoinTokens:
         for digest, token in valid_tokens(self._state).items():
             tokens.append(JoinToken(digest[:_ID_LENGTH], "", token.access_key or token.origin.host, 0, True))
         return sorted(tokens, key=lambda each: each.remaining_seconds), sorted(silent)
+
+    async def _list_for_operator(self, _: bool) -> tuple[list[JoinToken], list[str]]:
+        (tokens, silent), shown = await self._list(True), self._names.of
+        named = [replace(each, issuer=shown(each.issuer), requester=shown(each.requester)) for each in tokens]
+        return named, self._names.of_all(silent)
 
     async def _revoke(self, wanted: str) -> bool:
         tokens, silent = await self._list(True)

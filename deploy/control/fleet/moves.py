@@ -24,6 +24,7 @@ from deploy.control import machine
 from deploy.control.fleet.context import HostContext
 from deploy.control.fleet.dns_cache import DnsCache, is_name
 from deploy.control.fleet.host_keys import FILE_NAME as KEY_FILE_NAME
+from deploy.control.fleet.host_labels import HostLabels
 from deploy.control.fleet.identity import HOST_FILE_NAME, read_host
 from deploy.control.fleet.links import Address, Unavailable, call_on, known_addresses, open_endpoint, peer_at
 from deploy.control.fleet.state import ADMISSIONS, Admission, Host, State
@@ -205,7 +206,7 @@ class _Inquiry:
                 seen_since = asked_at if seen_since is None else seen_since
                 if asked_at > seen_since + RUNNING_SECONDS or any(each.name == self._earlier.name for each in seen):
                     raise mark_as_copy(self._directory, seen[0].running_at or self._address)
-                obstacle = f"host {seen[0].name} is still connected to it there"
+                obstacle = f"host {HostLabels(self._state).of(seen[0].name)} is still connected to it there"
             else:
                 seen_since, obstacle = None, self._missing(sightings) if needs_peers else ""
             if not obstacle:

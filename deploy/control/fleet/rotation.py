@@ -98,7 +98,9 @@ class KeyRotation:
         if changes := await self._control.transact(work):
             details = {
                 "key": changes[ROTATION_KEY].current,
-                "removedHosts": " ".join(name for table, name in changes if table == ADMISSIONS.name),
+                "removedHosts": " ".join(
+                    self._names.of_all(name for table, name in changes if table == ADMISSIONS.name)
+                ),
                 "oldAccessKeys": " ".join(changes[ROTATION_KEY].access_keys),
             }
             action = "FinishKeyRotation" if finishes else "StartKeyRotation"

@@ -121,7 +121,7 @@ def run_service(
 
     log_names = LogNames()
     for handler in logging.getLogger().handlers:
-        handler.addFilter(log_names)
+        log_names.install(handler)
 
     async def run() -> bool:
         stop, reload = asyncio.Event(), asyncio.Event()

@@ -19,6 +19,7 @@ import click.globals
 
 from deploy.control import machine
 from deploy.control.fleet import identity
+from deploy.control.fleet.host_labels import LogNames
 from deploy.control.fleet.server import serve_host
 from deploy.control.fleet.state import State
 from deploy.control.service.channel import CLUSTER_CODEC, SERVICE_CODEC, Forked, Start, Stopped
@@ -154,9 +155,10 @@ def serve(settings: ServiceSettings, release: str, announce: Callable[[str], Non
         stop, reload = asyncio.Event(), asyncio.Event()
         for number, event in ((signal.SIGTERM, stop), (signal.SIGHUP, reload)):
             asyncio.get_running_loop().add_signal_handler(number, event.set)
-        await serve_host(settings, stop, reload, announce, join_token=join_token)
+        await serve_host(settings, stop, reload, announce, log_names=log_names, join_token=join_token)
 
     vars(identity)["_release"] = lambda: release
+    vars(kernel.current.process)["log_names"] = log_names = LogNames()
     machine.install(Machine(Processes()))
     with lock(settings.directory):
         asyncio.run(run())
