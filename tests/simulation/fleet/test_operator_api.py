@@ -48,7 +48,7 @@ from tests.simulation.fleet import faults
 from tests.simulation.fleet.fleet import EAST, OHIO, REGIONS, WAN_SECONDS, WEST
 from tests.simulation.fleet.launcher import simulated
 from tests.simulation.fleet.scenarios import Fleet, boreal, until
-from tests.simulation.fleet.system.boreal import BUCKET_URL
+from tests.simulation.fleet.system.boreal import BUCKET_URL, KMS_KEY
 from tests.simulation.fleet.system.kernel import Process, kernel
 
 
@@ -204,6 +204,20 @@ def test_an_operator_restores_a_backup_as_a_new_cluster() -> None:
         assert all(fleet.services[0].key.id in str(each) and BUCKET_URL in str(each) for each in done)
         files = [file for number in range(4) for file in fleet.data(number).rglob("*") if file.is_file()]
         assert not [file for file in files if re.search(f"{secret}|hunter2".encode(), file.read_bytes())]
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(900)
+@simulated
+def test_a_backup_that_a_kms_key_protects_needs_no_key_of_the_operator() -> None:
+    with deployed(*[EAST] * 3, backup_target=BUCKET_URL, kms_key=KMS_KEY, idle_seconds=1) as fleet:
+        source(fleet)
+        old = fleet.client().create_cluster()
+        fleet.run(0, old, "CREATE TABLE t AS SELECT 1 AS n")
+        fleet.sleep()
+        assert any(fleet.root.glob(f"backups/fleet/{old['identifier']}/keys/*"))
+        new = boreal("service", "restore-cluster", f"{BUCKET_URL}/fleet/{old['identifier']}").strip()
+        assert fleet.run(0, fleet.client().get_cluster(identifier=new), "TABLE t") == [(1,)]
 
 
 @pytest.mark.slow
