@@ -381,7 +381,8 @@ class Links:
 
         # Two hosts that dial each other at the same time have two connections.
         if name not in self._names.values():
-            logger.info("lost the connection to host %s", name)
+            is_expected = self.present[name].is_stopping or self.present[self.name].is_stopping
+            logger.log(logging.INFO if is_expected else logging.WARNING, "lost the connection to host %s", name)
             del self.present[name]
             self._hosts_changed()
 

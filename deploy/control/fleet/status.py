@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import re
 from collections.abc import Callable, Collection, Sequence
 from typing import NamedTuple
 
@@ -130,7 +131,7 @@ class StatusJudge:
 
     def completed(self, status: FleetStatus) -> FleetStatus:
         """Add to a status what `absence_obstacle` needs, and put the operator's names in place of the hosts' IDs."""
-        state, links, in_text = self._state, self._links, self._names.in_text
+        state, links, in_text = self._state, self._links, self._with_names
         for each in status.hosts:
             each.label, each.warnings = self._names.of(each.host.name), list(map(in_text, each.warnings))
             if (presence := links.present.get(each.host.name)) is not None:
@@ -147,6 +148,16 @@ class StatusJudge:
             exposed={each.key for each in judged if lacks_replicas(each, links.is_up, self._loads.of)},
             cluster_names={key: each[NAME_TAG] for key, each in tags.items() if NAME_TAG in each},
         )
+
+    def _with_names(self, sentence: str) -> str:
+        """Return a sentence with the names of its hosts, and that of the cluster which it gives as an example."""
+
+        def named(found: re.Match[str]) -> str:
+            cluster = self._state.clusters.get(found[1])
+            first = None if cluster is None else self._state.clusters.get(cluster.placement)
+            return f"{found[0]} ({first.tags[NAME_TAG]})" if first is not None and NAME_TAG in first.tags else found[0]
+
+        return re.sub(r", such as (\w+)", named, self._names.in_text(sentence))
 
     def _hear_the_same(self) -> bool:
         return len({each.hears for each in self._links.present.values() if each.hears}) <= 1
@@ -194,7 +205,7 @@ class StatusJudge:
                 problems.append(f"{len(failing)} member(s) on host {name} fail, such as {failing[0]}; its log says why")
 
         if self._repair.is_paused and state.hosts.keys() - links.present.keys():
-            problems.append("repairs are paused, because a third of the hosts are silent; drain those that are lost")
+            problems.append("repairs are paused while a third of the hosts are silent; drain any that will not return")
         problems += filter(None, [drain_obstacle(state, name) for name, it in state.hosts.items() if it.is_draining])
         problems += [f"host {name} is slow: its disk delays commits" for name in sorted(self._slow_disks())]
         problems += restoration.problems(state) + wrong_clocks(links) + self._network_problems()

@@ -48,7 +48,10 @@ _START_HINT = (
 _KEY_HINT = (
     "Check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION. `boreal auth access-key list` shows the keys."
 )
-_CA_HINT = "Name the service's tls/ca.pem in AWS_CA_BUNDLE, and use a host name that its certificate lists."
+_CA_HINT = (
+    "Name the service's tls/ca.pem in AWS_CA_BUNDLE, and use a host name that its certificate lists. After "
+    "`boreal fleet rotate`, ask the operator for the new ca.pem and bundle.pem."
+)
 _HINTS_BY_PHRASE = {
     "has deletion protection": "Add --force to turn it off and delete the cluster.",
     "bypassPolicyLockoutSafetyCheck": "Correct the policy, or add --allow-lockout.",

@@ -123,11 +123,14 @@ def _ask_each[Body, Result](
 
 def _status_files(status: FleetStatus, names: dict[str, str]) -> dict[str, str]:
     """Return the status in full, its problems and warnings, and which folder has which node of each cluster."""
+    from deploy.control.service.clusters import SYSTEM
+
+    awake = {*status.awake, SYSTEM}
     problems = [f"problem: {each}" for each in status.problems] + [f"warning: {each}" for each in status.warnings]
     problems += [f"warning: host {each.shown_name}: {text}" for each in status.hosts for text in each.warnings]
     nodes = [
         f"cluster {status.cluster_names.get(placement.key, placement.key)} "
-        f"({placement.key}, {'awake' if placement.key in status.awake else 'asleep'}): {node.name}, "
+        f"({placement.key}, {'awake' if placement.key in awake else 'asleep'}): {node.name}, "
         f"{node.label} in {node.slot.region or 'any region'}: hosts/{names.get(node.host)}/nodes/{node.identifier}"
         for placement in status.placements
         for node in placement.all_nodes
@@ -149,6 +152,12 @@ def _with_node_problems(parts: list[CollectedPart]) -> list[CollectedPart]:
             lines += [b"%s: %s" % (each.name.encode(), line) for line in each.content.splitlines() if line != b"none"]
         elif each.name.endswith("/workload.txt") and (count := each.content.count(b"waiting for a lock")):
             lines.append(b"%s: %d session(s) wait for a lock" % (each.name.encode(), count))
+
+    # The holder of a lock is often on another node, and has forgotten its transaction.
+    if any(line.endswith(b"wait for a lock") for line in lines):
+        for each in parts:
+            if each.name.endswith("/workload.txt") and (count := each.content.count(b"idle in transaction")):
+                lines.append(b"%s: %d session(s) are idle in a transaction" % (each.name.encode(), count))
     others = [each for each in parts if each.name != "problems.txt"]
     return [CollectedPart("problems.txt", b"\n".join(lines) or b"none"), *others]
 

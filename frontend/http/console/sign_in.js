@@ -38,7 +38,10 @@ export function SignIn({ onSignIn }) {
       ${usesKey ? html`
         <${Field} key="id" label="Access key ID" name="keyId" required autocomplete="off" />
         <${Field} key="secret" label="Secret access key" name="secret" required ...${secret} />
-        <p class="muted">The first key is in the file <code>dsql.env</code> in the data directory.</p>` : html`
+        <p class="muted">
+          Your file <code>dsql.env</code> has a key.
+          ${isService && html` Or run <code>boreal fleet console</code> for a new link that signs you in.`}
+        </p>` : html`
         <${Field} key="password" label=${usesIam ? "Token" : "Password or token"} name="password" ...${secret} />`}
       <${Failure} error=${error} />
       <button class="primary" disabled=${isBusy}>Sign in</button>

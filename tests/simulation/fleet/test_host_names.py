@@ -16,6 +16,7 @@ import pytest
 
 from deploy.control.fleet.commands import LOG, LogQuery
 from deploy.control.fleet.host_labels import LogNames
+from deploy.control.service.maintenance import Maintenance
 from deploy.control.service.settings import ServiceSettings
 from deploy.server.debug import log_copy
 from tests.simulation.fleet import faults
@@ -98,6 +99,18 @@ def test_no_text_has_the_id_of_a_host() -> None:
 
     assert {"lost the connection to host host4\n", "host host4 is silent"} <= set(seen)
     assert not (leaks := sorted(set(filter(HOST_ID.search, seen)))), "\n".join(leaks)
+
+
+@pytest.mark.slow
+@simulated
+def test_a_warning_names_the_cluster_that_it_gives_as_an_example() -> None:
+    with deployed(*REGIONS) as fleet:
+        source(fleet)
+        create_shop(fleet, "--multi-region")
+        for peer in fleet.host(0).call("GetNamedCluster", name="shop")["regions"]:
+            warning = f"the backup of 1 cluster(s) has failed, such as {peer['identifier']}"
+            pytest.MonkeyPatch().setattr(Maintenance, "warnings", [f"{warning}: timed out"])
+            assert f"{warning} (shop): timed out" in fleet.status().hosts[0].warnings
 
 
 def test_the_log_has_names_in_errors_too() -> None:

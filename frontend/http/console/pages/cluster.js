@@ -19,7 +19,7 @@ const WRITES = { "Writes of all nodes": "writes" };
 const CHARTS = site.is_witness ? [["Throughput", "transactions per second", WRITES]] : [
   ["Throughput", "transactions per second", { "This node": "transactions", ...WRITES }],
   ["Commit latency", "milliseconds, on this node", { Median: "median_ms", "99th percentile": "p99_ms" }],
-  ["Conflicts", "per second, on this node", { "Errors 40001": "conflicts", "Lock waits": "lock_waits" }],
+  ["Conflicts", "per second, on this node", { "Errors 40001": "conflicts", "New lock waits": "lock_waits" }],
 ];
 
 // In a fleet, a node's address begins with the name by which its host finds it.

@@ -106,6 +106,7 @@ def test_the_bundle_shows_problems_and_has_no_secrets(laptop: Laptop) -> None:
     assert re.search(r"waiting for a lock .* DELETE FROM people", workload)
     assert float(re.search(r" 1 +([\d.]+) .* SELECT pg_sleep", workload)[1]) >= 300
     assert "workload.txt: 1 session(s) wait for a lock" in files["problems.txt"]
+    assert "workload.txt: 1 session(s) are idle in a transaction" in files["problems.txt"]
     assert "cluster shop (" in files["clusters.txt"]
     assert len([name for name in files if re.fullmatch("hosts/[^/]+/log.txt", name)]) == 3
     assert "statement: (" in matching(files, "log.txt")
@@ -161,6 +162,7 @@ def test_all_three_work_without_a_quorum(laptop: Laptop) -> None:
 
     logs = laptop.run("fleet", "logs")
     assert (logs.count("is missing"), " INFO " in logs) == (2, True)
+    until(lambda: laptop.run("fleet", "logs", "--level", "warning").count("lost the connection to host") >= 2)
     files = laptop.bundle()
     assert "majority" in files["problems.txt"]
     assert len([name for name in files if name.endswith("/log.txt")]) == 1
