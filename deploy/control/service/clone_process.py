@@ -8,12 +8,9 @@ input closes, so it never outlives the service.
 
 from __future__ import annotations
 
-import io
 import os
 import shutil
-import sys
 import tempfile
-import threading
 from collections.abc import Sequence
 from pathlib import Path
 from typing import TextIO
@@ -22,6 +19,7 @@ import msgspec
 
 from deploy.control import machine
 from deploy.control.service.clusters import CloneOrder, CloneResult, Failure, RangeSource
+from deploy.control.service.helper_process import run_as_process
 from deploy.control.service.wake_file import read_erasure
 from deploy.server.admin.api import (
     ControlError,
@@ -41,7 +39,6 @@ from deploy.server.backup.restore import restore, restore_base_only
 from deploy.server.backup.shares import restore_member, restore_share
 from deploy.server.backup.target import BackupError, BeforeFirstEvent, DirectoryTarget, Unreachable, open_target
 from deploy.server.config import Config
-from deploy.server.confinement import enter_from_environment
 from deploy.server.data.branches import BranchError, update_branches
 from deploy.server.data.erasure import load_finished
 from deploy.server.data.view_consumer import archive_of
@@ -199,26 +196,13 @@ def main(arguments: Sequence[str], input: TextIO, output: TextIO) -> int:
     return 0
 
 
-def _run_as_process() -> None:
-    """Set up this process for its order, and call `main`. A simulation skips this function."""
-
-    def exit_with_service() -> None:
-        os.read(sys.stdin.fileno(), 1)
-        os._exit(1)  # noqa: TID251
-
-    enter_from_environment()
-    line = sys.stdin.buffer.readline()
+def _prepare(line: str) -> None:
+    """Set up this process for its order. A simulation skips this function."""
     order = msgspec.json.decode(line, type=CloneOrder)
-    threading.Thread(target=exit_with_service, daemon=True).start()  # noqa: TID251
     if order.timestamp_us is not None:
         os.nice(10)  # noqa: TID251
     tempfile.tempdir = order.scratch_directory  # rows must not leave the service's directory
 
-    with open(sys.stdout.fileno(), "w", encoding="utf-8", errors="backslashreplace", closefd=False) as output:
-        status = main((), io.StringIO(line.decode()), output)
-    if status:
-        os._exit(status)  # noqa: TID251 - an ordinary exit would wait for the threads of the abandoned clone
-
 
 if __name__ == "__main__":
-    _run_as_process()
+    run_as_process(main, _prepare)

@@ -7,10 +7,6 @@ reads a `SurveyOrder` from standard input, and prints a `Survey`.
 from __future__ import annotations
 
 import errno
-import io
-import os
-import sys
-import threading
 from collections.abc import Sequence
 from pathlib import Path
 from typing import TextIO
@@ -19,11 +15,11 @@ import msgspec
 
 from deploy.control import machine
 from deploy.control.service.clusters import Survey, SurveyOrder
+from deploy.control.service.helper_process import run_as_process
 from deploy.server.backup.create import BackupWriter
 from deploy.server.backup.encryption import EncryptingTarget
 from deploy.server.backup.target import open_target
 from deploy.server.config import Config
-from deploy.server.confinement import enter_from_environment
 from deploy.server.data_directory import lock
 from deploy.server.keys.directory import unlock_for_command
 from deploy.server.keys.fscrypt import read_wrapped_key, remove_key
@@ -71,19 +67,5 @@ def main(arguments: Sequence[str], input: TextIO, output: TextIO) -> int:
     return 0
 
 
-def _run_as_process() -> None:
-    """Set up this process for its order, and call `main`. A simulation skips this function."""
-
-    def exit_with_service() -> None:
-        os.read(sys.stdin.fileno(), 1)
-        os._exit(1)  # noqa: TID251
-
-    enter_from_environment()
-    line = sys.stdin.buffer.readline()
-    threading.Thread(target=exit_with_service, daemon=True).start()  # noqa: TID251
-    with open(sys.stdout.fileno(), "w", encoding="utf-8", closefd=False) as output:
-        main((), io.StringIO(line.decode()), output)
-
-
 if __name__ == "__main__":
-    _run_as_process()
+    run_as_process(main)
