@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import logging
 import sqlite3
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
@@ -412,13 +413,15 @@ def _run_sql(data: Path, seed: list[Row], base: int, rows: list[Row], first_vers
                 f"UPDATE head SET version = {rows[-1].version if rows else 0:d} WHERE version = {base:d} RETURNING 1"
             )
             is_committed = bool(rows and connection.run(advance))
-            for row in seed + (rows if is_committed else []):
+
+            # A seed is the whole state. With a statement for each row, it would outlast its callers on a busy host.
+            latest = {row.key: row for row in seed + (rows if is_committed else [])}
+            for page in itertools.batched(latest.values(), PAGE_ROWS, strict=False):
+                values = ", ".join(f"(${at}, ${at + 1}, ${at + 2})" for at in range(1, 3 * len(page), 3))
                 connection.run(
-                    "INSERT INTO records VALUES ($1, $2, $3) "
+                    f"INSERT INTO records VALUES {values} "
                     "ON CONFLICT (key) DO UPDATE SET version = excluded.version, body = excluded.body",
-                    str(row.version),
-                    row.key,
-                    row.body,
+                    *(str(field) for row in page for field in row),
                 )
 
             # The same transaction reads, so the result is the state as of one commit.
