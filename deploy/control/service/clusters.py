@@ -503,7 +503,7 @@ class ClusterStore:
         )
 
     def provide_backup_key(self, cluster: Cluster) -> None:
-        """Give a process that is about to start the key for the account's backups. This rarely writes."""
+        """Give a cluster's processes the present keys for the account's backups. This rarely writes."""
         if self._settings.backup_target or cluster.backup or cluster.ranges:
             directory, may_encrypt = self.directory(cluster.identifier), self.may_encrypt_backups()
             write_account_key(self._settings, directory, cluster.owner, may_encrypt=may_encrypt)

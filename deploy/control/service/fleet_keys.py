@@ -22,7 +22,7 @@ class FleetKeys(msgspec.Struct, frozen=True):
 
     Attributes:
         current: The key for all new secrets.
-        signing: The key whose CA signs the servers' certificates.
+        signing: The key whose CA signs the servers' certificates, and from which the keys for new backups derive.
         trusted: The keys whose CAs are in `ca.pem`. There are several during a rotation.
     """
 

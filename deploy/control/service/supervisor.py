@@ -430,10 +430,12 @@ class Supervisor:
                 process.channel.offer(message)
 
     def reload(self) -> None:
-        """Make the running clusters load the server certificate again."""
+        """Make the running clusters load the server certificate again, and renew their keys for backups."""
         for identifier, cluster in self._clusters.items():
             if cluster.process is not None and (record := self._store.get(identifier)) is not None:
                 try:
+                    self._store.provide_backup_key(record)
+
                     # A confined node has a certificate of its own, which this call renews.
                     if (isolation := self._store.isolation) is not None:
                         isolation.node_config(
@@ -442,7 +444,7 @@ class Supervisor:
                             is_system=identifier == SYSTEM,
                         )
                 except OSError as error:
-                    logger.error("cluster %s: could not renew its certificate: %s", identifier, error)
+                    logger.error("cluster %s: could not renew its keys: %s", identifier, error)
                 cluster.process.channel.offer(Reload())
 
     async def remove(self, identifier: str, *, moves_sessions: bool = False) -> None:

@@ -2,10 +2,14 @@
 
 A host derives the key from the fleet's (`deploy.control.service.backup_keys`), and puts it next to a cluster's data
 directory. So the cluster's processes can read the account's backups, but those of no other account.
+
+Each rotation of the fleet's key adds a pair. A backup's marker keeps the public key that it began with, because a
+target may forbid overwriting it. That key stands for the account's present one (`current_recipients`).
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from pathlib import Path
 
 import msgspec
@@ -17,12 +21,13 @@ class AccountKey(msgspec.Struct, frozen=True):
     """The content of the file.
 
     Attributes:
-        secret_key, public_key: An SSH key pair, which age accepts.
+        secret_keys: By public key, the secret key of each SSH key pair that the account has had. Age accepts those.
+        public_key: The one for new objects.
         target: The fleet's `backup_target`, without secrets.
         recipients: The public keys for backups in `target` that have no others. Empty means no encryption.
     """
 
-    secret_key: str
+    secret_keys: dict[str, str]
     public_key: str
     target: str = ""
     recipients: tuple[str, ...] = ()
@@ -48,3 +53,9 @@ def account_key_of(path: Path) -> AccountKey | None:
         return msgspec.json.decode((cluster / FILE_NAME).read_bytes(), type=AccountKey)
     except msgspec.DecodeError as error:
         raise OSError(f"{cluster / FILE_NAME} is damaged; the host rewrites it when the node starts") from error
+
+
+def current_recipients(path: Path, recorded: Sequence[str]) -> tuple[str, ...]:
+    """Return the keys for new objects, given those in a backup's marker. Raise like `account_key_of`."""
+    key = account_key_of(path) if recorded else None
+    return tuple(sorted(key.public_key if key and each in key.secret_keys else each for each in recorded))

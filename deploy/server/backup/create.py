@@ -41,7 +41,7 @@ from deploy.server.admin.api import (
     keep_awake,
     read_control_file,
 )
-from deploy.server.backup.account_key import account_key_of
+from deploy.server.backup.account_key import account_key_of, current_recipients
 from deploy.server.backup.checks import Check, read_check
 from deploy.server.backup.encryption import KEYS, SUFFIX, EncryptingTarget
 from deploy.server.backup.journal_reader import BEHIND_SECONDS_MAX, JournalReader, RecordBoundary
@@ -120,7 +120,8 @@ class Mark(msgspec.Struct, forbid_unknown_fields=True):
     """The marker object that identifies a target as a Boreal backup.
 
     Attributes:
-        recipients: Public keys that every new object must be encrypted to. Empty means no encryption.
+        recipients: Public keys that every new object must be encrypted to (see `current_recipients`). Empty means
+            no encryption.
         timelines: History of restores that led to the database.
         sha256: Checksum of the other fields. Empty in older markers that have no recipients or timelines.
     """
@@ -268,7 +269,7 @@ class BackupWriter:
                 "or use a new target for other keys"
             )
         if mark.recipients or self.is_passive:
-            target.recipients = mark.recipients
+            target.recipients = current_recipients(self.directory, mark.recipients)
         elif target.recipients:
             _put_mark(target, msgspec.structs.replace(mark, recipients=target.recipients))
         elif not has_own_keys and (recipients := self._default_recipients()):
@@ -292,7 +293,7 @@ class BackupWriter:
 
     def _has_account_key(self, recipients: Sequence[str]) -> bool:
         key = account_key_of(self.directory) if recipients else None
-        return key is not None and key.public_key in recipients
+        return key is not None and not key.secret_keys.keys().isdisjoint(recipients)
 
     @property
     def newest(self) -> Segment | None:

@@ -245,7 +245,7 @@ class EncryptingTarget:
         """Return a target that can also decrypt what a fleet has encrypted for the cluster that contains `path`."""
         # Every cluster with backups has the key, also in a fleet that encrypts nothing and lacks the library.
         key = account_key_of(path) if importlib.util.find_spec("pyrage") else None
-        return self if key is None else self.with_secret_keys([key.secret_key])
+        return self if key is None else self.with_secret_keys(key.secret_keys.values())
 
     def rewrap_keys(self, uri: str = "") -> str:
         """Wrap the stored keys with the newest version of their KMS key, or with `uri`, and return that key's URI."""

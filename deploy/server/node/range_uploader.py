@@ -19,6 +19,7 @@ from concurrent.futures import Future
 from functools import partial
 from pathlib import Path
 
+from deploy.server.backup.account_key import current_recipients
 from deploy.server.backup.archive import open_archive
 from deploy.server.backup.create import decode_mark, read_through
 from deploy.server.backup.encryption import EncryptingTarget
@@ -138,9 +139,13 @@ class RangeUploader:
         mark = decode_mark(target)
         if mark.database != cluster:
             raise BackupError(f"{target} is the archive of {mark.database!r}, not of {cluster!r}")
-        if request.recipients != mark.recipients or target.recipients not in ((), mark.recipients):
+
+        # The writer's host may be a moment ahead of this one in a rotation, or behind it.
+        directory = Path(self._config.node.data_directory)
+        recipients, wanted = (current_recipients(directory, each) for each in (mark.recipients, request.recipients))
+        if wanted != recipients or target.recipients not in ((), mark.recipients):
             raise BackupError(f"its archive_encrypt_to, the backup and {target} do not have the same keys")
-        target.recipients = mark.recipients
+        target.recipients = recipients
         return target
 
     async def _files_for(self, channel: Channel, target: EncryptingTarget) -> FileUploader:
