@@ -37,6 +37,7 @@ from deploy.control.service.audit import record_action
 from deploy.control.service.clusters import DATA_NAME, SYSTEM, Failure, Survey, SurveyOrder
 from deploy.control.service.isolation import command_environment
 from deploy.control.service.named_clusters import NAME_TAG
+from deploy.control.service.node_condition import NodeCondition
 from deploy.control.service.recovery_points import POINTS, RecoveryPoint
 from deploy.control.service.wake_file import HISTORY_NAME, is_unfit, read_position, read_wake_time
 from deploy.server.backup.listing import exact_time
@@ -181,8 +182,13 @@ class Recoverer:
         if system is not None and not self._links.has_quorum(system):
             return False
 
-        # If most of its members are on connected hosts, a failure to answer is no reason to replace it.
-        await self._control.refresh()
+        # If most of its members can vote, a failure to answer is no reason to replace it.
+        try:
+            await self._control.refresh()
+        except Unavailable:
+            if system is None or not self._is_broken(system):
+                raise
+            return False
         return True
 
     async def _read_saved_state(self) -> list[str]:
@@ -232,10 +238,17 @@ class Recoverer:
                 )
 
     def _is_broken(self, placement: Placement) -> bool:
-        """Check whether a journal has lost its majority. A standby cannot take a vote without one."""
-        votes = sum(node.host in self._links.present for node in placement.voters)
+        """Check whether the loss of hosts has left a journal without a majority, which a standby needs too."""
+        remaining = [node for node in placement.voters if node.host in self._links.present]
+        votes = sum(self._has_sound_files(placement, node) for node in remaining)
         is_working = any(self._loads.of(node).is_ready for node in placement.all_nodes)  # after an unrecorded takeover
-        return bool(placement.voters) and 2 * votes <= len(placement.voters) and not is_working
+        return len(remaining) < len(placement.voters) and 2 * votes <= len(placement.voters) and not is_working
+
+    def _has_sound_files(self, placement: Placement, node: Node) -> bool:
+        """Check that a member is neither unfit nor damaged. Any other failure may pass, and is no reason to recover."""
+        presence = self._links.present.get(node.host)
+        condition = presence.condition(placement.key, node.number) if presence is not None else None
+        return condition not in (NodeCondition.UNFIT, NodeCondition.DAMAGED)
 
     def _survivors(self, placement: Placement) -> list[Node]:
         return [node for node in placement.nodes if node.host in self._links.present]
@@ -260,7 +273,8 @@ class Recoverer:
             description = "its restore starts again" if cluster.is_returning else "it is unfinished, and FAILS"
             return replace(plan, outcome="unfinished", description=description)
 
-        nodes = self._survivors(placement)
+        # Of two members with the same commits, the one that is listed first continues.
+        nodes = sorted(self._survivors(placement), key=lambda node: not self._has_sound_files(placement, node))
         surveying = asyncio.gather(*[self._survey(placement, node) for node in nodes])
         (address, archived), surveys = await asyncio.gather(self._find_backup(placement), surveying)
         found = list(zip(nodes, surveys, strict=True))
@@ -330,10 +344,11 @@ class Recoverer:
             return "", Survey()
         try:
             position, commit_ts = await self._in_thread(restoration.backup_end, address)
+            has_start = bool(position) and await self._in_thread(restoration.has_start, address)
         except EXPECTED as error:  # Only a recorded backup is known to exist.
             return address if point is not None else "", Survey(error=str(error) or "no answer")
         lacks_erasure = point is not None and commit_ts < point.erased_us
-        return (address, Survey(position, commit_ts)) if position and not lacks_erasure else ("", Survey())
+        return (address, Survey(position, commit_ts)) if has_start and not lacks_erasure else ("", Survey())
 
     async def _survey(self, placement: Placement, node: Node, backup: str = "") -> Survey:
         """Ask a host how far its member reaches. Raise Unavailable if it does not answer, or runs an older release."""
@@ -362,9 +377,10 @@ class Recoverer:
                 str(directory / DATA_NAME), limits.conflict_window_seconds, limits.transaction_bytes_max, backup
             )
             try:
+                store.provide_backup_key(record)
                 async with (
                     self._surveying,
-                    asyncio.timeout(None if backup else SURVEY_SECONDS_MAX),
+                    asyncio.timeout(SURVEY_SECONDS_MAX),
                     command_environment(store.isolation, directory, record.owner, backup, writes=True) as environment,
                 ):
                     line = msgspec.json.encode(order).decode() + "\n"
@@ -372,6 +388,8 @@ class Recoverer:
                     status, output = await machine.processes().run(program)
             except TimeoutError:
                 survey = Survey(obstacle=f"reading it has taken more than {SURVEY_SECONDS_MAX:g} s")
+            except EXPECTED as error:
+                survey = Survey(obstacle=f"the process that reads it could not run: {error}")
             else:
                 survey = _decode_survey(status, output)
             finally:
@@ -396,8 +414,7 @@ class Recoverer:
         state = self._state
         async with self._deciding:
             is_done = any(each.version > plan.version for each in state.read(RECOVERIES).values())
-            if plan.lost and not is_done:
-                await self._commit(plan)
+            left_out = await self._commit(plan) if plan.lost and not is_done else []
 
         await self._control.spread()
         placements = self._unreplicated()
@@ -405,9 +422,11 @@ class Recoverer:
         failures = await asyncio.gather(*map(self._start, continued))
         await self._wait_for_system()
         restoring = [self._label(each.key) for each in placements if state.clusters[each.key].is_returning]
-        return RecoveryResult(failures.count(""), [self._names.in_text(each) for each in failures if each], restoring)
+        sentences = [self._names.in_text(each) for each in (*left_out, *failures) if each]
+        return RecoveryResult(failures.count(""), sentences, restoring)
 
-    async def _commit(self, plan: RecoveryPlan) -> None:
+    async def _commit(self, plan: RecoveryPlan) -> list[str]:
+        """Make the change. Return a sentence for each cluster that it leaves as it is, for a later recovery."""
         state = self._state
 
         def require_current() -> None:
@@ -417,11 +436,8 @@ class Recoverer:
         # The backups get their last commits first, because a restore may begin as soon as the state says so.
         require_current()
         await self._require_silence(plan.lost)
-        for each in plan.clusters:
-            if each.outcome == "restored" and each.node is not None:
-                survey = await self._survey(state.placements[each.key], each.node, each.backup)
-                if reason := survey.error or survey.obstacle:
-                    raise Unavailable(f"could not add the last commits of {each.label} to its backup: {reason}")
+        failures = await asyncio.gather(*map(self._complete_backup, plan.clusters))
+        plan = replace(plan, clusters=[it for it, failure in zip(plan.clusters, failures, strict=True) if not failure])
 
         async def commit() -> None:
             require_current()
@@ -440,6 +456,19 @@ class Recoverer:
         details = {"lost": " ".join(host.name for host in plan.lost)}
         logger.warning("the fleet continues without the hosts %s", details["lost"])
         await asyncio.to_thread(record_action, self._settings.directory, "RecoverFleet", details)
+        return list(filter(None, failures))
+
+    async def _complete_backup(self, plan: ClusterPlan) -> str:
+        """Add a member's last commits to the backup if that is planned. Return "", or a sentence about the failure."""
+        if plan.outcome != "restored" or plan.node is None:
+            return ""
+        survey = await self._survey(self._state.placements[plan.key], plan.node, plan.backup)
+        if not (reason := survey.error or survey.obstacle):
+            return ""
+        return (
+            f"cluster {plan.label} was not recovered, because its member on host {plan.node.host} could not add its "
+            f"last commits to the backup: {reason}"
+        )
 
     def _changes(self, plan: RecoveryPlan, version: int) -> Changes:
         """Return the one change that carries out a plan, given the version that it will have."""

@@ -159,7 +159,7 @@ def _restored(state: State, placement: Placement, target: str, point: RecoveryPo
     if earlier and (point is None or (first.is_returning and not earlier.endswith(point.folder))):
         addresses.append(earlier)
     ends = {each: backup_end(each)[1] for each in dict.fromkeys(addresses)}
-    if len(ends) > 1 and ends[addresses[0]] and not _has_start(addresses[0]):  # its first backup was interrupted
+    if len(ends) > 1 and ends[addresses[0]] and not has_start(addresses[0]):  # its first backup was interrupted
         ends[addresses[0]] = 0
     address, failure = max(ends, key=ends.__getitem__), first.failure if first.status == "FAILED" else None
 
@@ -215,7 +215,7 @@ def backup_end(address: str) -> tuple[int, int]:
     return max((each.last for each in segments), default=0), max((each.commit_ts for each in segments), default=0)
 
 
-def _has_start(address: str) -> bool:
+def has_start(address: str) -> bool:
     """Check whether a backup has a base snapshot or the first event, as a restore needs. Raise BackupError."""
     target = open_target(address)
     listing = read_listing([item for folder in (EVENTS, BASES, RANGES) for item in target.items(folder)])
@@ -261,6 +261,6 @@ def problems(state: State) -> list[str]:
 def warnings(store: ClusterStore) -> list[str]:
     """Describe the restores that this host keeps trying."""
     found = sorted(
-        f"{each.identifier}: {each.failure.message}" for each in store.all() if each.is_returning and each.failure
+        f"{each.journal_key}: {each.failure.message}" for each in store.all() if each.is_returning and each.failure
     )
     return [f"the restore of {len(found)} cluster(s) keeps failing, such as {found[0]}"] if found else []

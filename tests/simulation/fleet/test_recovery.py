@@ -9,34 +9,43 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import hashlib
 import shutil
+import signal
 import time
 from collections.abc import Iterator, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock
 
 import psycopg
 import pytest
 from click.testing import CliRunner
 from msgspec.structs import replace
 
-from deploy.control.fleet import conversion, fencing, restoration
+from deploy.control import machine
+from deploy.control.fleet import control, conversion, fencing, recovery, restoration
 from deploy.control.fleet.commands import PLAN_RECOVERY, RECOVER
 from deploy.control.fleet.fencing import Fenced, Recovery
 from deploy.control.fleet.server import prepare_directory
 from deploy.control.fleet.state_backup import read_saved_state
+from deploy.control.service import backups
+from deploy.control.service.background_commands import CommandFailed
 from deploy.control.service.recovery_points import POINTS
 from deploy.control.service.settings import ServiceSettings
+from deploy.control.service.wake_file import DAMAGED_NAME, is_unfit
 from deploy.server.backup import target
 from deploy.server.backup.encryption import new_key
+from deploy.server.data.view_consumer import BASE_NAME, VIEW_NAME
+from deploy.server.sql_connection import SqlConnection
 from deploy.tools.cli.main import main
-from journal.errors import BorealError, CorruptData
+from journal.errors import BorealError, CorruptData, DirectoryLost
 from journal.runtime import survivor
-from tests.simulation.fleet import checks, faults, scenarios
+from tests.simulation.fleet import checks, faults, programs, scenarios
 from tests.simulation.fleet.clients import SCHEMA, Client, Ledger, open_shop, query, verify
-from tests.simulation.fleet.fleet import EAST, OHIO, REGIONS, WAN_SECONDS, WEST, Host, run_on, until
+from tests.simulation.fleet.fleet import EAST, OHIO, REGIONS, WAN_SECONDS, WEST, Host, NoAnswer, run_on, until
 from tests.simulation.fleet.launcher import simulated
 from tests.simulation.fleet.random_run import LARGE_BYTES
 from tests.simulation.fleet.scenarios import boreal
@@ -115,6 +124,29 @@ class Disaster:
         for host in self.lost:
             self.fleet.add_host(host.region)
         self.fleet.settle(300)
+
+    def lose_all(self) -> str:
+        """Destroy all hosts, and return the text of `fleet.key`."""
+        key = self.fleet.hosts[0].settings.fleet_key_file.read_text()
+        self.lose(hosts := list(self.fleet.hosts))
+        for host in hosts:
+            host.destroy()
+        return key
+
+    def restore(self, region: str, key: str) -> None:
+        """Restore the fleet on a new host, and wait until that has saved its state."""
+        host, states = self.fleet.add_host(region), scratch[0] / "backups/fleet/state"
+        host.kill()
+        before = max(states.iterdir())
+
+        async def restore() -> None:
+            host.directory.parent.mkdir(exist_ok=True)
+            prepare_directory(host.settings)
+            await restoration.restore(host.settings, BUCKET_URL, read_saved_state(BUCKET_URL, key), trace)
+
+        run_on(host.computer, lambda: asyncio.run(restore()))
+        host.start()
+        until(lambda: host.is_serving and max(states.iterdir()) > before)
 
     @contextlib.contextmanager
     def unchanged_by(self, hosts: Sequence[Host]) -> Iterator[None]:
@@ -494,9 +526,44 @@ def test_a_cluster_is_recovered_while_the_system_cluster_works() -> None:
 
 
 @release
-@pytest.mark.parametrize("layout", ["full", "ranged"])
+@pytest.mark.parametrize(("key", "fault"), [("shop", "lost"), ("shop", "damaged"), ("system", "damaged")])
 @simulated
-def test_a_cluster_with_storage_nodes_is_recovered(layout: str) -> None:
+def test_a_member_that_cannot_vote_is_no_part_of_a_quorum(key: str, fault: str) -> None:
+    disaster = Disaster(*REGIONS)
+    fleet, [host] = disaster.fleet, disaster.fleet.hosts_in(EAST)
+    shop = disaster.create("shop")
+    disaster.sleep()
+    disaster.lose(fleet.hosts_in(WEST))
+    directory = host.directory / "clusters" / (shop if key == "shop" else key)
+    checks.expected[host.computer] = (CorruptData, DirectoryLost)
+    with faults.powered_off(host):
+        if fault == "lost":
+            shutil.rmtree(directory / "data")
+        else:
+            overwrite(directory / "data/journal")
+    until(lambda: host.is_serving)
+    with contextlib.suppress(psycopg.OperationalError, NoAnswer):  # A member finds its fault when it is woken.
+        disaster.run("shop", "SELECT 1")
+    until(lambda: is_unfit(directory) or (directory / DAMAGED_NAME).exists())
+    time.sleep(10)
+
+    output = disaster.recover()
+    expected = f"continues from its member on host {fleet.hosts_in(OHIO)[0].name}" if key == "shop" else "left alone"
+    assert expected in line_of(output, "shop")
+    assert disaster.run("shop", "INSERT INTO orders VALUES (1) RETURNING (SELECT count(*) FROM orders)") == [(1,)]
+    disaster.replace_lost()
+
+
+def overwrite(directory: Path) -> None:
+    """Damage all files below a directory."""
+    files = [each for each in directory.rglob("*") if each.is_file()]
+    assert files
+    for file in files:
+        file.write_bytes(b"\xa5" * min(file.stat().st_size, 1 << 16))
+
+
+def grown_shop(layout: str) -> tuple[Disaster, str, int]:
+    """Return a fleet with a cluster that has storage nodes, its identifier, and the number of rows in `bulk`."""
     settings: dict[str, Any] = {"storage_node_bytes": 2 << 20, "gateways_max": 1, "grow_seconds": 2}
     disaster = Disaster(EAST, EAST, OHIO, OHIO, WEST, backup_target=BUCKET_URL, **settings)
     fleet, row_count = disaster.fleet, 300 if layout == "ranged" else 3000
@@ -513,6 +580,15 @@ def test_a_cluster_with_storage_nodes_is_recovered(layout: str) -> None:
         return placement.layout == layout and {each.state for each in placement.extras} == {"member"}
 
     until(has_grown, 400)
+    return disaster, shop, row_count
+
+
+@release
+@pytest.mark.parametrize("layout", ["full", "ranged"])
+@simulated
+def test_a_cluster_with_storage_nodes_is_recovered(layout: str) -> None:
+    disaster, _, row_count = grown_shop(layout)
+    fleet = disaster.fleet
     ledger = Ledger(fleet, "shop")
     client = Client(ledger, OHIO)
     until(lambda: len(client.commits) > 20)
@@ -527,6 +603,95 @@ def test_a_cluster_with_storage_nodes_is_recovered(layout: str) -> None:
     verify(ledger, client.url, kept, fleet.offices[OHIO])
     disaster.replace_lost()
     assert disaster.run("shop", "SELECT count(*) FROM bulk WHERE repeat = repeat(md5(g::text), 32)") == [(row_count,)]
+
+
+@release
+@pytest.mark.parametrize("place", ["members", "backup"])
+@simulated
+def test_unusable_base_snapshots_of_a_ranged_cluster_stop_no_other(place: str) -> None:
+    disaster, shop, row_count = grown_shop("ranged")
+    fleet, survivors = disaster.fleet, disaster.fleet.hosts_in(OHIO)
+    vars(conversion)["DISK_PARTS"] = 1
+    disaster.create("other")
+    disaster.sleep()
+    disaster.keep_only(OHIO)
+    disaster.sleep()
+    if place == "backup":
+        folder = scratch[0] / "backups/fleet" / shop
+        overwrite(folder / "files")
+        min(folder.glob("events/*")).unlink()  # or the restore would replay all events instead
+    else:
+        members = [node for node in fleet.placement(shop).nodes if fleet.host_named(node.host) in survivors]
+        for data in (fleet.host_named(it.host).directory / "clusters" / it.identifier / "data" for it in members):
+            overwrite(data / VIEW_NAME)
+            shutil.copytree(data / VIEW_NAME, data / BASE_NAME, dirs_exist_ok=True)
+
+    assert "is restored" in line_of(disaster.recover(), "shop")
+    assert disaster.run("other", "SELECT id FROM orders") == [(0,)]
+    if place == "backup":
+        until(lambda: f"keeps failing, such as {shop}" in boreal("status", status=1))
+    else:
+        until(lambda: fleet.state.clusters[shop].status == "ACTIVE")
+        assert disaster.run("shop", "SELECT count(*) FROM bulk") == [(row_count,)]
+
+
+@release
+@pytest.mark.parametrize("fault", ["crash", "hang", "no process"])
+@simulated
+def test_a_backup_that_takes_no_last_commits_stops_no_other_cluster(fault: str) -> None:
+    disaster = Disaster(*REGIONS, backup_target=BUCKET_URL)
+    fleet, [last] = disaster.fleet, disaster.fleet.hosts_in(WEST)
+    shop = disaster.create("shop")
+    other = disaster.create("other", regions=[EAST, WEST], witnessRegion=OHIO)
+    time.sleep(10)
+    commit_until_the_end(disaster, "shop", WEST, OHIO)
+    run = programs.Processes.run
+
+    async def failing(self: programs.Processes, program: machine.Program) -> machine.Exit:
+        if not (program.module.endswith("survivor_process") and BUCKET_URL in program.input):
+            return await run(self, program)
+        if fault == "no process":
+            raise OSError(errno.EAGAIN, "Resource temporarily unavailable")
+        if fault == "hang":
+            await asyncio.Event().wait()
+        return machine.Exit(-signal.SIGSEGV, b"")
+
+    with pytest.MonkeyPatch().context() as patch:
+        patch.setattr(programs.Processes, "run", failing)
+        patch.setattr(recovery, "SURVEY_SECONDS_MAX", 20.0)
+        output = boreal("fleet", "recover", "--yes", status=1)
+    assert f"cluster shop ({shop}) was not recovered" in output
+    assert query(fleet.offices[WEST], fleet.url("other", WEST), "SELECT id FROM orders") == [(0,)]
+
+    # The cluster has lost nothing by waiting.
+    journal = fleet.placement(other).journal
+    time.sleep(20)  # The changes of the state that follow a recovery would end the next plan.
+    assert f"from its backup and the journal on host {last.name}" in line_of(disaster.recover(), "shop")
+    assert fleet.placement(other).journal == journal
+    fleet.add_host(OHIO)
+    until(lambda: fleet.state.clusters[shop].status == "ACTIVE")
+    assert disaster.run("shop", "SELECT id FROM orders ORDER BY 1") == [(0,), (1,)]
+
+
+@release
+@simulated
+def test_a_backup_without_a_base_snapshot_is_not_preferred_to_a_survivor() -> None:
+    disaster = Disaster(*REGIONS, backup_target=BUCKET_URL)
+    shop, [stale] = disaster.create("shop"), disaster.fleet.hosts_in(OHIO)
+    disaster.sleep()
+    folder = scratch[0] / "backups/fleet" / shop
+    first_events = list(folder.glob("events/*"))
+    with faults.powered_off(stale):
+        time.sleep(10)
+        disaster.run("shop", "INSERT INTO orders VALUES (1)")
+        disaster.sleep()
+        disaster.keep_only(OHIO)
+        for each in (*first_events, *folder.glob("bases/*/*")):
+            each.unlink()
+    until(lambda: stale.is_serving)
+
+    assert "continues from its member" in line_of(disaster.recover(), "shop")
+    assert disaster.run("shop", "SELECT id FROM orders") == [(0,)]
 
 
 @release
@@ -590,6 +755,63 @@ def test_a_second_recovery_finds_the_backup_from_before_the_first() -> None:
     fleet.add_host(OHIO)
     until(lambda: fleet.state.clusters[shop].status == "ACTIVE")
     assert query(fleet.operator, fleet.url("shop", OHIO), "SELECT id FROM orders") == [(0,)]
+
+
+@release
+@pytest.mark.parametrize("backup", ["recorded", "unrecorded", "without a start"])
+@simulated
+def test_a_recovered_fleet_is_restored_from_its_latest_usable_backup(backup: str) -> None:
+    disaster = Disaster(*REGIONS, backup_target=BUCKET_URL, backup_seconds=60)
+    fleet = disaster.fleet
+    shop = disaster.create("shop")
+    until(lambda: shop in fleet.state.read(POINTS))
+    disaster.sleep()
+    disaster.keep_only(OHIO)
+
+    with pytest.MonkeyPatch().context() as patch:
+        if backup != "recorded":  # The nodes still upload their commits, but no host checks and records the backup.
+            patch.setattr(backups, "run_command", AsyncMock(side_effect=CommandFailed("interrupted")))
+        disaster.recover()
+        disaster.replace_lost()
+        disaster.sleep()
+        journal = fleet.placement(shop).journal
+        first_events = list((folder := scratch[0] / "backups/fleet" / journal).glob("events/*"))
+        disaster.run("shop", "INSERT INTO orders VALUES (1)")
+        disaster.sleep()
+        until(lambda: (journal in fleet.state.read(POINTS)) == (backup == "recorded"))
+        time.sleep(5)
+        key = disaster.lose_all()
+    if backup == "without a start":
+        for each in (*first_events, *folder.glob("bases/*/*")):
+            each.unlink()
+
+    # The first restored fleet is lost too, before it has a host that could take the cluster.
+    disaster.restore(WEST, key)
+    disaster.restore(EAST, disaster.lose_all())
+    fleet.add_host(OHIO)
+    fleet.add_host(WEST)
+    until(lambda: fleet.state.clusters[shop].status == "ACTIVE")
+    rows = query(fleet.operator, fleet.url("shop", EAST), "SELECT id FROM orders ORDER BY 1")
+    assert rows == ([(0,)] if backup == "without a start" else [(0,), (1,)])
+
+
+@release
+@simulated
+def test_a_busy_host_seeds_the_new_system_cluster_at_the_first_attempt() -> None:
+    disaster = Disaster(*REGIONS)
+    for number in range(10):
+        disaster.fleet.create(f"shop{number}")
+    disaster.keep_only(OHIO)
+    run = SqlConnection.run
+
+    def run_slowly(*arguments: Any) -> Any:
+        time.sleep(0.5)
+        return run(*arguments)
+
+    pytest.MonkeyPatch().setattr(SqlConnection, "run", run_slowly)
+    began = kernel.now
+    disaster.recover()
+    assert kernel.now - began < control.SQL_SECONDS_MAX
 
 
 @release
