@@ -140,7 +140,7 @@ class RangeUploader:
         if mark.database != cluster:
             raise BackupError(f"{target} is the archive of {mark.database!r}, not of {cluster!r}")
 
-        # The writer's host may be a moment ahead of this one in a rotation, or behind it.
+        # The writer's host may be behind this one in a rotation, or ahead of it.
         directory = Path(self._config.node.data_directory)
         recipients, wanted = (current_recipients(directory, each) for each in (mark.recipients, request.recipients))
         if wanted != recipients or target.recipients not in ((), mark.recipients):
