@@ -17,6 +17,7 @@ import fcntl
 import os
 import shutil
 import subprocess
+import sys
 import time
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
@@ -142,6 +143,10 @@ class Machine:
         """Install this Python as /usr/bin/python3.N, which the packages of release 0.2.0 and earlier builds need."""
         interpreter.copy_to(self.root / "opt/python")
         (self.root / "usr/bin" / interpreter.NAME).symlink_to(f"/opt/python/bin/{interpreter.NAME}")
+
+        # Their environments name /usr/bin as the home of Python, which then looks for its standard library in /usr.
+        library = f"{sys.platlibdir}/{interpreter.NAME}"
+        (self.root / "usr" / library).symlink_to(f"/opt/python/{library}")
 
     def run(self, command: str) -> str:
         """Run a shell command on the host as root, and return its output."""

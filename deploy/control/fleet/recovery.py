@@ -308,9 +308,10 @@ class Recoverer:
 
         # A witness or a member without tables cannot run the cluster, but may have commits that the backup lacks.
         plan = replace(plan, outcome="restored", backup=address, end=archived)
-        usable = [each for each in usable if each not in unread]
-        if usable and usable[0][1].position > archived.position:
-            plan = replace(plan, node=usable[0][0], end=usable[0][1])
+        # So may one that cannot be read at present, because its log can reach beyond the position of its last stop.
+        unknown = [(node, it) for node, it in usable if it.obstacle]
+        if ahead := unknown + [(node, it) for node, it in usable if it.position > archived.position]:
+            plan = replace(plan, node=ahead[0][0], end=ahead[0][1])
         description = self._describe_restore(placement, plan)
         notes += ["each new host needs `boreal fleet restore --keys-only` for that"] * needs_key
         return replace(plan, description="; ".join([description, *notes]))
@@ -453,7 +454,7 @@ class Recoverer:
             require_current()
             await self._control.adopt(rows)
 
-        details = {"lost": " ".join(host.name for host in plan.lost)}
+        details = {"lost": " ".join(self._names.of_all(host.name for host in plan.lost))}
         logger.warning("the fleet continues without the hosts %s", details["lost"])
         await asyncio.to_thread(record_action, self._settings.directory, "RecoverFleet", details)
         return list(filter(None, failures))

@@ -18,7 +18,7 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import psycopg
 import pytest
@@ -669,6 +669,28 @@ def test_a_backup_that_takes_no_last_commits_stops_no_other_cluster(fault: str) 
     assert f"from its backup and the journal on host {last.name}" in line_of(disaster.recover(), "shop")
     assert fleet.placement(other).journal == journal
     fleet.add_host(OHIO)
+    until(lambda: fleet.state.clusters[shop].status == "ACTIVE")
+    assert disaster.run("shop", "SELECT id FROM orders ORDER BY 1") == [(0,), (1,)]
+
+
+@release
+@pytest.mark.parametrize(("last", "other"), [(OHIO, WEST), (WEST, OHIO)], ids=["full", "witness"])
+@simulated
+def test_a_backup_is_not_preferred_to_a_member_that_cannot_be_read_at_present(last: str, other: str) -> None:
+    disaster = Disaster(*REGIONS, backup_target=BUCKET_URL)
+    fleet, shop = disaster.fleet, disaster.create("shop")
+    time.sleep(10)
+    commit_until_the_end(disaster, "shop", last, other)
+
+    with pytest.MonkeyPatch().context() as patch:
+        patch.setattr(survivor, "survey", Mock(side_effect=OSError(errno.ENOSPC, "No space left on device")))
+        patch.setattr(recovery, "read_position", lambda _: None)  # The member could not store that either.
+        assert f"cluster shop ({shop}) was not recovered" in boreal("fleet", "recover", "--yes", status=1)
+
+    time.sleep(20)  # The changes of the state that follow a recovery would end the next plan.
+    disaster.recover()
+    if last == WEST:
+        fleet.add_host(OHIO)
     until(lambda: fleet.state.clusters[shop].status == "ACTIVE")
     assert disaster.run("shop", "SELECT id FROM orders ORDER BY 1") == [(0,), (1,)]
 
