@@ -62,7 +62,11 @@ def watch_descriptions(fleet: Fleet, name: str) -> None:
             return
         host = fleet.any_host()
         described = answered(host, partial(host.call, "GetNamedCluster", name=name))
-        if described is not None and described.get("sizeBytes") == 0 and kernel.now > judged_from:
+
+        # A host that thaws still has the reports from before, which may precede the first row.
+        frozen = [each.victims for each in faults.recent(REPORT_SECONDS_MAX) if each.kind == "frozen host"]
+        is_judged = kernel.now > judged_from and not any(host.computer in each for each in frozen)
+        if described is not None and described.get("sizeBytes") == 0 and is_judged:
             trace.problem(f"{host} says that {name} is empty")
         if kernel.chance.random() < 0.3:
             answered(host, partial(host.ask, ROTATION_STAGE, True))
