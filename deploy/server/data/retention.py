@@ -352,7 +352,10 @@ class Retention:
         wanted = points[-1]
         if self._keeper.removable_through < wanted.commit_ts:
             await self._replica.commit_floor(wanted.commit_ts)
-        if fill > SLOTS_FILL_MAX and self._holder(points[0]) == SLOT:
+
+        # The shortage may have ended during that commit. With an archive, a slot fetches its events from there.
+        has_archive = bool(self._archive_for(log.first_position - 1))
+        if self._lasting_fill > SLOTS_FILL_MAX and not has_archive and self._holder(points[0]) == SLOT:
             self.give_up_slots(points[0].commit_ts + 1)
         await self._record_storage_progress(wanted)
         await self._is_written()

@@ -371,6 +371,6 @@ def test_each_region_of_a_branch_has_the_key_of_its_source(keys: tuple[str, str]
         identifier="c" * 26, account="", region="east", peer_regions=("west",), source=Source(A, None), kms_key=keys[0]
     )
     registry = Registry(context_with(state=Mock(clusters=sources), control=Mock(commit=AsyncMock())), Mock())
-    registry.check_room = registry._place = place = Mock()
+    registry._check_room = registry._place = place = Mock()
     asyncio.run(registry.save(branch))
     assert tuple(each.kms_key for each in place.call_args.args[0]) == keys

@@ -35,6 +35,7 @@ from deploy.server.data.view_consumer import archive_of, mark_damaged
 from deploy.server.node.erasure import Eraser
 from deploy.server.node.server import Node
 from journal.raft.free_space import UNLIMITED, FreeSpace
+from journal.runtime.replica import Replica
 from storage import maintenance
 from storage.disk_room import DiskRoom
 from tests.deploy.server.data.test_retention import connect, running, status
@@ -53,6 +54,12 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(version_limit, "KEPT_US_MIN", 0)
     monkeypatch.setattr(maintenance, "COLLECT_SECONDS", 0.1)
     monkeypatch.setattr(archiver, "UPLOAD_SECONDS", 0.1)
+
+
+@pytest.fixture
+def only_the_journal_is_limited(quick: None, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Keep row versions. Their limit gives up slots too, if a flush has caught a large transaction's rows twice."""
+    monkeypatch.setattr(version_limit, "KEPT_US_MIN", 3_600_000_000)
 
 
 @contextmanager
@@ -160,6 +167,27 @@ def test_drop_frees_a_full_share(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
+@pytest.mark.usefixtures("only_the_journal_is_limited")
+def test_a_shortage_that_ends_during_a_step_costs_no_slot(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    with default_node(tmp_path / "data") as node:
+        prepare(node)
+        load(node)
+        commit_floor, steps = Replica.commit_floor, []
+
+        async def free_space_meanwhile(replica: Replica, commit_ts: int) -> None:
+            await commit_floor(replica, commit_ts)
+            node.disk.share_room_bytes = UNLIMITED
+            steps.append(commit_ts)
+
+        monkeypatch.setattr(Replica, "commit_floor", free_space_meanwhile)
+        node.disk.share_room_bytes = 0
+        until(node, lambda: steps)
+        time.sleep(0.5)
+        assert value(node, PEEK) == ROW_COUNT
+
+
+@pytest.mark.long
+@pytest.mark.usefixtures("only_the_journal_is_limited")
 def test_the_archive_stands_in_for_what_it_has(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*_: object) -> None:
         raise BackupError("no space left")
