@@ -94,6 +94,10 @@ class WatchedNode:
             sqlstate = "" if error is None else getattr(error, "sqlstate", None)
             if sqlstate is None or str(error).startswith("internal error") or self.session.closed:
                 raise Finding(f"error: {str(error)[:200]}")
+
+            # The next test's preparation must not fail because the machine is slow.
+            if self.session.info.transaction_status == psycopg.pq.TransactionStatus.IDLE:
+                self.session.execute("RESET statement_timeout")
         except (Finding, psycopg.OperationalError) as finding:
             self.server.kill()
             self._start()
