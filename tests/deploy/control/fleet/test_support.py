@@ -140,6 +140,7 @@ def test_the_console_opens_signed_in(laptop: Laptop) -> None:
         assert console.errors == []
 
 
+@pytest.mark.release
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 def test_another_user_cannot_use_the_link_on_the_command_line_of_the_browser(laptop: Laptop) -> None:
     request = r'exec 3<> /dev/tcp/127.0.0.1/$0; printf "GET $1 HTTP/1.1\r\n\r\n" >&3; cat <&3'
