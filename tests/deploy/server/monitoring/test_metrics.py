@@ -11,6 +11,7 @@ import subprocess
 import sys
 import threading
 import time
+import traceback
 import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
@@ -31,6 +32,7 @@ from deploy.server.monitoring.status import fetch_status
 from deploy.server.node.server import Node
 from journal.histogram import Histogram
 from journal.trusted_time import ClockReport
+from storage.view import StorageView
 from tests.deploy.server.monitoring.test_status import REPORT
 
 Samples = dict[tuple[str, tuple[str, ...]], float]
@@ -69,7 +71,14 @@ def scrape(node: Node) -> Samples:
 
 
 def test_a_node_counts_errors_and_shows_the_view_without_writing(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    written = []
+    written, original = [], StorageView.written_database
+
+    def note_write(view: StorageView) -> object:
+        # The node's periodic work may write at any time.
+        if any(frame.f_code is NodeMetrics.collect.__code__ for frame, _ in traceback.walk_stack(None)):
+            written.append(view)
+        return original(view)
+
     division = ("boreal_errors_total", ("22012",))
     with psycopg.connect(f"host=127.0.0.1 port={node.pg_port} user=postgres", autocommit=True) as client:
         client.execute("create table t (a int primary key)")
@@ -77,7 +86,7 @@ def test_a_node_counts_errors_and_shows_the_view_without_writing(node: Node, mon
         for _ in range(2):
             with pytest.raises(psycopg.errors.DivisionByZero):
                 client.execute("select 1 / 0")
-        monkeypatch.setattr(type(node.view), "written_database", lambda view: written.append(view))
+        monkeypatch.setattr(StorageView, "written_database", note_write)
         after = scrape(node)
         monkeypatch.undo()
     assert not written
