@@ -62,6 +62,7 @@ RETRY_SECONDS = 5.0
 UPLOAD_SECONDS = 60.0
 """How long a node may upload after the host has last confirmed that the target is the right one."""
 LAG_RETRY_SECONDS = 30.0
+"""Also the pause after a failed backup, which grows with each further failure, up to the interval of the checks."""
 MEASURE_PAUSE_FACTOR = 100
 """A running cluster whose account has a limit has its folder listed again after this multiple of a listing's time."""
 GROWTH_BYTES_MIN = 256 << 10
@@ -164,6 +165,7 @@ class Backups:
         self._scope = scope
         self._threads = machine.thread_pool(2 * JOBS_MAX + 2)  # a silent bucket must not block the threads that save
         self._errors: dict[str, str] = {}
+        self._failures: dict[str, tuple[str, int]] = {}  # the folder, and how often it has failed in a row
         self._warnings: dict[tuple[str, str], str] = {}  # by cluster and command
         self._jobs: dict[str, _Job] = {}
         self._watched: dict[str, Cluster] = {}  # the members in charge that have run since their last check
@@ -220,7 +222,7 @@ class Backups:
     def _forget_others(self, keys: Set[str]) -> None:
         """Keep only what is known about these clusters, of which this host is in charge."""
         tables = self.latest, self.checks, self._errors, self._watched, self._measured, self._erasures, self._checked_at
-        for known in tables:
+        for known in (*tables, self._failures):
             for key in known.keys() - keys:
                 del known[key]
         self._warnings = {each: message for each, message in self._warnings.items() if each[0] in keys}
@@ -239,6 +241,8 @@ class Backups:
                 self._watched[key] = record
             if key in self._watched and (self._needs_help(record) or self._must_measure(record)):
                 checked_at.pop(key, None)
+            if key in self._failures and now >= checked_at.get(key, math.inf) + self._retry_seconds(record):
+                del checked_at[key]
 
             # A new erasure counts as a request, because the backup keeps the erased rows until the next one.
             job = _Job(key in requested or erased_us != erasures.get(key, 0), record.owner)
@@ -248,6 +252,11 @@ class Backups:
                 task = tasks.create_task(self._run_job(key, self._work(record)))
                 # Most jobs only list a folder. Without this wait, each would use up a turn for a whole round.
                 await asyncio.wait([task], timeout=LISTING_SECONDS_MAX * is_due)
+
+    def _retry_seconds(self, record: Cluster) -> float:
+        """Return the pause after a failed backup. A recovery, which may have caused that, begins another folder."""
+        folder, count = self._failures[record.journal_key]
+        return count * LAG_RETRY_SECONDS if folder == record.backup_folder else 0.0
 
     async def _count_bytes(self) -> None:
         while True:
@@ -461,9 +470,11 @@ class Backups:
             await self._note_losses(record)
             self.latest[key] = Backup(outcome.at, False, now)
             self._errors.pop(key, None)
+            self._failures.pop(key, None)
         except (BorealError, OSError) as error:
             outcome = replace(last, at=trusted_time(), error=str(error) or repr(error))
             self.latest[key], self._errors[key] = Backup(outcome.at, True, known.current_at), outcome.error
+            self._failures[key] = folder, self._failures.get(key, (folder, 0))[1] + 1
             logger.error("cluster %s: the backup has failed: %s", record.identifier, error)
 
         if outcome != last:
