@@ -78,7 +78,8 @@ def test_a_python_that_accounts_cannot_read_is_refused(prefix: str, path: str, m
     with tempfile.TemporaryDirectory(dir="/tmp") as name:
         (root := Path(name)).chmod(0o711)
         (root / "private").mkdir(0o700)
-        (root / "private/python").mkdir(0o755)
+        (root / "private/python").mkdir()
+        (root / "private/python").chmod(0o755)  # whatever the umask is
         (root / "private/to-public").symlink_to("/usr")
         (root / "to-private").symlink_to("private/python")
         monkeypatch.setattr("deploy.control.service.isolation._ROOT", Path("/usr"))
