@@ -463,7 +463,10 @@ class Recoverer:
         """Add a member's last commits to the backup if that is planned. Return "", or a sentence about the failure."""
         if plan.outcome != "restored" or plan.node is None:
             return ""
-        survey = await self._survey(self._state.placements[plan.key], plan.node, plan.backup)
+
+        # A member that the plan could not read has not been compared with the other survivors, so it needs a new plan.
+        placement = self._state.placements[plan.key]
+        survey = plan.end if plan.end.obstacle else await self._survey(placement, plan.node, plan.backup)
         if not (reason := survey.error or survey.obstacle):
             return ""
         return (

@@ -153,7 +153,7 @@ def _with_node_problems(parts: list[CollectedPart]) -> list[CollectedPart]:
         elif each.name.endswith("/workload.txt") and (count := each.content.count(b"waiting for a lock")):
             lines.append(b"%s: %d session(s) wait for a lock" % (each.name.encode(), count))
 
-    # The holder of a lock is often on another node, and has forgotten its transaction.
+    # The holder of a lock is often a session on another node whose client has left its transaction open.
     if any(line.endswith(b"wait for a lock") for line in lines):
         for each in parts:
             if each.name.endswith("/workload.txt") and (count := each.content.count(b"idle in transaction")):

@@ -115,12 +115,13 @@ def session_row(client: Client, *, is_asking: bool) -> SessionRow:
         else {"I": "idle", "T": "idle in transaction"}.get(client.block.state.status, "idle in transaction (aborted)")
     )
 
-    # Only a statement that has run as a task has taken noticeable time.
     began_us = postgres_time(client.statement_began)
     transaction_us = began_us if busy and client.sender is None else None
     if client.block.state.in_block:
         transaction_us = client.context.transaction_timestamp
         began_us = max(began_us, transaction_us)  # BEGIN reads the clock itself
+
+    # The end of a statement is recorded only if it has run as a task. Any other takes no noticeable time.
     has_ended_later = not busy and client.tasks.ended_at > client.statement_began
     changed_us = max(began_us, postgres_time(client.tasks.ended_at)) if has_ended_later else began_us
 

@@ -18,7 +18,7 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import DEFAULT, AsyncMock, Mock
 
 import psycopg
 import pytest
@@ -675,15 +675,19 @@ def test_a_backup_that_takes_no_last_commits_stops_no_other_cluster(fault: str) 
 
 @release
 @pytest.mark.parametrize(("last", "other"), [(OHIO, WEST), (WEST, OHIO)], ids=["full", "witness"])
+@pytest.mark.parametrize("failure_count", [1, 100], ids=["briefly", "for long"])
 @simulated
-def test_a_backup_is_not_preferred_to_a_member_that_cannot_be_read_at_present(last: str, other: str) -> None:
+def test_a_backup_is_not_preferred_to_a_member_that_cannot_be_read_at_present(
+    last: str, other: str, failure_count: int
+) -> None:
     disaster = Disaster(*REGIONS, backup_target=BUCKET_URL)
     fleet, shop = disaster.fleet, disaster.create("shop")
     time.sleep(10)
     commit_until_the_end(disaster, "shop", last, other)
 
     with pytest.MonkeyPatch().context() as patch:
-        patch.setattr(survivor, "survey", Mock(side_effect=OSError(errno.ENOSPC, "No space left on device")))
+        outcomes = [OSError(errno.ENOSPC, "No space left on device")] * failure_count + [DEFAULT] * 100
+        patch.setattr(survivor, "survey", Mock(side_effect=outcomes, wraps=survivor.survey))
         patch.setattr(recovery, "read_position", lambda _: None)  # The member could not store that either.
         assert f"cluster shop ({shop}) was not recovered" in boreal("fleet", "recover", "--yes", status=1)
 
