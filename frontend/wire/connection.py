@@ -29,6 +29,7 @@ import logging
 import ssl
 from collections.abc import Callable
 from struct import Struct
+from struct import error as StructError
 from typing import Final, cast
 
 from frontend.errors import Interrupted, SqlError, invalid_encoding
@@ -489,11 +490,12 @@ class PostgresConnection(asyncio.Protocol):
 
         Return False if the caller must buffer it instead, for `_dispatch` or until a read barrier has completed.
         """
-        if not data.endswith(_EXECUTE_SYNC):
-            return False
-        end = 1 + _LENGTH(data, 1)[0]
+        try:
+            end = 1 + _LENGTH(data, 1)[0]
+        except StructError:
+            return False  # The header is incomplete.
         described = data[end:] == _DESCRIBE_EXECUTE_SYNC
-        if not described and end != len(data) - 15:
+        if not described and data[end:] != _EXECUTE_SYNC:
             return False
         session = self.session
         assert session is not None
@@ -518,7 +520,7 @@ class PostgresConnection(asyncio.Protocol):
         finally:
             self._dispatching = False
         write_batcher = self._write_batcher
-        if self._output and write_batcher.only is not self:
+        if write_batcher.only is not self and self._output:
             ready = write_batcher.ready  # hot path: `WriteBatcher.add`, inlined
             ready.append(self)
             if not write_batcher.scheduled or len(ready) >= REPLIES_MAX:

@@ -32,7 +32,7 @@ from storage.cache.recent_writes import RecentVersions
 from storage.cache.row_pages import RangeScan
 from storage.cache.tombstone_skip import FirstLiveKeys
 from storage.catalog.objects import FIRST_USER_STORAGE_ID
-from storage.encoding import keys, large_values
+from storage.encoding import keys
 from storage.encoding.large_values import MARK, apply_patch, decode_abridged, is_abridged, with_values
 from storage.encoding.versions import (
     FILTERED,
@@ -129,7 +129,7 @@ class VersionedStore:
         version = self.recent.young.get(key) or self.recent.older.get(key)
         if version is not None:
             commit_ts, value = version
-            if commit_ts <= snapshot and value < large_values.MARK:
+            if commit_ts <= snapshot and value < MARK:
                 return value or None
             self._iterator = None
         if self.layers or snapshot < self.history_us or key[_LAST_FILTERED]:

@@ -33,7 +33,6 @@ if TYPE_CHECKING:
     from frontend.services.plans.plan_cache import BoundedCache
     from frontend.session.state.client import Client
     from frontend.sql.parser.parameter_lists import ParameterLists
-    from frontend.wire.codec.row_encoder import RowEncoder
     from storage.catalog.catalog import Catalog
 
 PARAMETERS_MAX = 100
@@ -44,8 +43,8 @@ _BINARY_INTEGERS = {f"integer{packer.size}": packer.unpack_from for packer in ma
 _FACTORIES_MAX = 1000
 _NULL_LENGTH = 2**32 - 1  # Lengths are read as unsigned, so any other negative one leads past the end of the message.
 
-BindReader = Callable[[bytes, int], list[Any] | None]
-"""A function from (Bind body, offset of the parameters) to the values, or None if the layout is not as expected.
+BindReader = Callable[[bytes], list[Any] | None]
+"""A function from the body of a Bind message to the values, or None if the layout is not as expected.
 
 It raises struct.error if the message is truncated, and propagates errors from the types' input functions.
 """
@@ -56,26 +55,27 @@ class PreparedBatch:
 
     Attributes:
         prepared: The statement. The entry is not valid for a later statement with the same name.
+        name, sql: The statement's name and text.
         head_bytes: Length of the part of the Bind message that precedes the parameter values.
         node: The BEGIN, COMMIT or ROLLBACK statement, in which case the plan attributes are unused; otherwise None.
         catalog, authority, settings_version: The schema, privileges and settings that the entry is valid for. If one of
             them changes, the entry is rebuilt.
         read: Decodes the parameters of a Bind message that has the expected result formats.
         formats: Result format codes, one per column.
-        described: BindComplete followed by RowDescription or NoData.
+        prefixes: The start of the reply without and with Describe: BindComplete, and RowDescription or NoData.
         run: The compiled statement.
         is_short: The plan's work has no fixed bound, so it is run optimistically and abandoned unless it finishes
             quickly.
         was_long: The last optimistic run was abandoned, so the next one is skipped.
-        encode: Encodes rows as DataRow messages; None if the statement returns no rows.
+        encode: Encodes rows as DataRow messages, or as nothing if the statement returns no rows.
         tags: CommandComplete messages by row count.
         counts_rows: True if the tag counts rows returned, False if it counts rows changed.
         timings: The statement's entry in pg_stat_statements, once the session's timer has looked it up.
     """
 
     __slots__ = (
-        "authority", "catalog", "counts_rows", "described", "encode", "formats", "has_side_effects", "head_bytes",
-        "is_short", "node", "planned", "prepared", "read", "run", "settings_version", "tags",
+        "authority", "catalog", "counts_rows", "encode", "formats", "has_side_effects", "head_bytes", "is_short",
+        "name", "node", "planned", "prefixes", "prepared", "read", "run", "settings_version", "sql", "tags",
         "timings", "was_long",
     )  # fmt: skip
 
@@ -88,12 +88,12 @@ class PreparedBatch:
     tags: CommandTags
 
     def __init__(self, prepared: PreparedStatement, head_bytes: int) -> None:
-        self.prepared = prepared
+        self.prepared, self.name, self.sql = prepared, prepared.name, prepared.sql
         self.head_bytes = head_bytes
         self.node: ast.Transaction | None = None
         self.settings_version = -1
-        self.described = messages.BIND_COMPLETE + messages.NO_DATA
-        self.encode: RowEncoder | None = None
+        self.prefixes = messages.BIND_COMPLETE, messages.BIND_COMPLETE + messages.NO_DATA
+        self.encode: Callable[[Any], bytes] = _omit_rows
         self.has_side_effects = self.is_short = self.was_long = False
         self.counts_rows = False
         self.timings = NO_TIMINGS
@@ -103,11 +103,12 @@ class PreparedBatch:
         self.planned = planned
         self.read = read
         self.formats = formats
-        self.encode = client.replies.encoder(planned.columns, formats, planned) if planned.returns_rows else None
+        if planned.returns_rows:
+            self.encode = client.replies.encoder(planned.columns, formats, planned)
         self.settings_version = client.settings.version
         self.catalog = client.block.catalog
         self.authority = client.block.authority
-        self.described = messages.BIND_COMPLETE + planned.description(formats)
+        self.prefixes = messages.BIND_COMPLETE, messages.BIND_COMPLETE + planned.description(formats)
         self.is_short = not planned.compiled.inline
         self.run = partial(client.runner.run_short, planned) if self.is_short else planned.compiled.run_inline
         self.has_side_effects = planned.has_side_effects
@@ -125,23 +126,31 @@ class PreparedBatch:
         return self.planned.tries > 0 or self.planned.may_retry()
 
 
-def build_batch(client: Client, batches: BoundedCache[bytes, PreparedBatch], body: bytes) -> PreparedBatch | None:
-    """Build and cache the fast path entry for a Bind message. Return None if the fast path does not apply."""
+def _omit_rows(rows: object) -> bytes:
+    return b""
+
+
+NO_BATCH = PreparedBatch(PreparedStatement("", "", None, (), 0), 0)
+"""Stands for a missing entry. It fails the checks of a cached entry, so the hot path needs no check for it."""
+
+
+def build_batch(client: Client, batches: BoundedCache[bytes, PreparedBatch], body: bytes) -> PreparedBatch:
+    """Build and cache the fast path entry for a Bind message. Return `NO_BATCH` if the fast path does not apply."""
     head = messages.bind_head(body)
     if head is None or client.replies.held_reply or client.block.must_plan_again or not ENABLED.extended_fast_path:
-        return None
+        return NO_BATCH
     if client.block.is_historical:  # historical reads need different privileges
-        return None
+        return NO_BATCH
     bind = messages.parse_bind(body)
     prepared = client.statements.by_name.get(bind.statement)
     if prepared is None or prepared.node is LONG or isinstance(prepared.node, ast.AsOfQuery):
-        return None
+        return NO_BATCH
     batch = PreparedBatch(prepared, len(head))
     planned = prepared.planned
     node = prepared.node
     if planned is None:
         if not isinstance(node, ast.Transaction) or bind.parameters or bind.result_formats not in ((), (0,)):
-            return None
+            return NO_BATCH
         batch.node = node
     else:
         count = len(prepared.parameters)
@@ -154,11 +163,11 @@ def build_batch(client: Client, batches: BoundedCache[bytes, PreparedBatch], bod
             or not _FORMATS.issuperset(bind.parameter_formats)
             or tail not in messages.USUAL_RESULT_FORMATS
         ):
-            return None
+            return NO_BATCH
         formats = planned.text_formats
         if planned.columns:
             formats = expand_formats(bind.result_formats, len(planned.columns), "result")
-        read = bind_reader(client.statements.decoders(prepared, bind.parameter_formats), tail)
+        read = bind_reader(client.statements.decoders(prepared, bind.parameter_formats), len(head), tail)
         if prepared.lists is not None:
             read = partial(_read_lists, read, prepared.lists)
         batch.take_plan(client, planned, read, formats)
@@ -166,24 +175,25 @@ def build_batch(client: Client, batches: BoundedCache[bytes, PreparedBatch], bod
     return batch
 
 
-def _read_lists(read: BindReader, lists: ParameterLists, body: bytes, offset: int) -> list[Any] | None:
-    values = read(body, offset)
+def _read_lists(read: BindReader, lists: ParameterLists, body: bytes) -> list[Any] | None:
+    values = read(body)
     return None if values is None else lists.gathered(values)
 
 
-def bind_reader(decoders: list[Callable[[bytes], Any]], tail: bytes) -> BindReader:
+def bind_reader(decoders: list[Callable[[bytes], Any]], head_bytes: int, tail: bytes) -> BindReader:
     """Return a generated function that decodes the parameters of a Bind message.
 
     Args:
         decoders: One decoder per parameter, for the format in which it is sent.
+        head_bytes: The offset of the parameters.
         tail: The bytes expected after the parameters (the result format codes).
     """
     kinds = tuple([(SURE_DIGITS.get(decode, 0), SURE_BYTES.get(decode, 0)) for decode in decoders])
 
-    def read_slowly(body: bytes, offset: int) -> list[Any] | None:
-        return _factory(((0, 0),) * len(decoders))(*decoders, tail, None)(body, offset)
+    def read_slowly(body: bytes) -> list[Any] | None:
+        return _factory(((0, 0),) * len(decoders))(*decoders, head_bytes, tail, None)(body)
 
-    return _factory(kinds)(*decoders, tail, read_slowly)
+    return _factory(kinds)(*decoders, head_bytes, tail, read_slowly)
 
 
 @lru_cache(_FACTORIES_MAX)
@@ -211,11 +221,11 @@ def _factory(kinds: tuple[tuple[int, int], ...]) -> Callable[..., BindReader]:
         ]
         values.append(f"v{place}" if digits or size else f"None if v{place} is None else d{place}(v{place})")
     lines = [
-        f"def make({''.join([f'd{place}, ' for place in range(count)])}tail, read_slowly):",
-        " def read(body, offset):",
+        f"def make({''.join([f'd{place}, ' for place in range(count)])}offset, tail, read_slowly):",
+        " def read(body):",
         "  try:",
         *map("   ".__add__, ["p = offset", *lines]),
-        "  except (ValueError, SqlError): return read_slowly(body, offset)",
+        "  except (ValueError, SqlError): return read_slowly(body)",
         f"  return [{', '.join(values)}] if body[p:] == tail else None",
         " return read",
     ]

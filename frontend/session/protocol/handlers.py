@@ -41,7 +41,7 @@ from frontend.session.commands import dispatch, large_statements, transactions
 from frontend.session.commands.audit import note_error
 from frontend.session.commands.routines import SessionRoutines
 from frontend.session.protocol import extended_query, function_call, simple_query
-from frontend.session.protocol.fast_path import PreparedBatch, build_batch
+from frontend.session.protocol.fast_path import NO_BATCH, PreparedBatch, build_batch
 from frontend.session.protocol.read_barrier import snapshot_shown, wants_snapshot
 from frontend.session.protocol.statement_timer import LOG_MIN_DURATION_STATEMENT, StatementTimer, timer_for
 from frontend.session.state import as_of, identity, initial_settings, strict
@@ -890,21 +890,18 @@ class Session(Client):
         if len(body) > TEXT_HERE_MAX:
             return None  # decoding the parameters may be slow
         end = body.find(0, 1)
-        try:
-            batch = self._batches.get(body[: end + 5 + 2 * body[end + 2]])  # Hot path: `messages.bind_head`, inlined
+        try:  # Hot path: `messages.bind_head`, inlined
+            batch = self._batches.get(body[: end + 5 + 2 * body[end + 2]], NO_BATCH)
         except IndexError:
             return None
         block, replies = self.block, self.replies
         # The name may have been prepared again, as the unnamed statement is for each execution.
-        if batch is None or self._prepared.get(batch.prepared.name) is not batch.prepared or replies.held_reply:
-            batch = None
-        elif batch.node is not None:
-            return self._run_control(batch, batch.node, described, began)
+        if self._prepared.get(batch.name) is not batch.prepared or replies.held_reply:
+            batch = NO_BATCH
         transaction = block.transaction
         newest = block.newest.catalog if block.temporary is None else block.newest_catalog
         if (
-            batch is None
-            or batch.settings_version != self.settings.version
+            batch.settings_version != self.settings.version  # true for each entry without a plan
             or block.draft is not None
             or (
                 batch.catalog is not newest
@@ -912,16 +909,15 @@ class Session(Client):
                 else batch.catalog is not block.snapshot_catalog or batch.authority is not newest or block.is_historical
             )
         ):
-            batch = build_batch(self, self._batches, body)
-            if batch is None:
+            if batch.node is None and (batch := build_batch(self, self._batches, body)) is NO_BATCH:
                 return None
             if batch.node is not None:
                 return self._run_control(batch, batch.node, described, began)
         in_block = block.state.in_block
         if transaction is None:
-            if block.state is FAILED or (not permitted and self.reads.waits):
+            if (in_block and block.state is FAILED) or (self.reads.waits and not permitted):
                 return None
-        elif block.state is not OPEN or (not permitted and self.reads.waits and transaction.is_read_committed):
+        elif block.state is not OPEN or (self.reads.waits and not permitted and transaction.is_read_committed):
             return None
         meter = self.meter
         if (batch.is_short and not batch.may_run()) or (meter.has_budget and self.throttle.is_due()):
@@ -930,7 +926,7 @@ class Session(Client):
         if not in_block:
             self.context.transaction_us = 0
         try:
-            values = batch.read(body, batch.head_bytes)
+            values = batch.read(body)
         except StructError, MustRetry:
             return None
         except SqlError as error:
@@ -938,11 +934,11 @@ class Session(Client):
         if values is None:
             self._batches.entries.pop(body[: batch.head_bytes])  # the result formats have changed
             return None
-        self.current_sql = batch.prepared.sql
+        self.current_sql = batch.sql
         if self.portals.by_name:
             self.portals.close("")
         # The reply is sent in one write. If an error replaces it, the prefix is sent first (`take_prefix`).
-        prefix = batch.described if described else messages.BIND_COMPLETE
+        prefix = batch.prefixes[described]
         read, written = meter.read, meter.written
         try:
             state = self.runner.state
@@ -963,7 +959,7 @@ class Session(Client):
             else:
                 block.statement.begin()
                 rows = self.runner.write_inline(batch.planned, state)
-            reply = prefix + batch.encode(rows) if rows and batch.encode is not None else prefix
+            reply = prefix + batch.encode(rows) if rows else prefix
             tag = batch.tags[len(rows) if batch.counts_rows else state.processed]
             if replies.worker_side is not None:
                 replies.worker_side.answer(reply, tag, is_final=not batch.planned.writes)
@@ -975,7 +971,6 @@ class Session(Client):
             self._continue_batch_as_task(batch, prefix, end, began, (meter.seconds, read, written))
             return b""
         meter.seconds += (seconds := perf_counter() - began)  # Hot path: `Meter.start` and `Meter.stop`, inlined
-        timings = batch.timings
         if in_block:
             if self.limits.idle_in_block_ms:
                 self.limits.watch()
@@ -989,17 +984,17 @@ class Session(Client):
             reply = self._end_statement(reply, (batch.planned, batch.formats, False, prefix, batch.prepared))
             if not reply:
                 if self.timer is not None:
-                    reading = meter.seconds - seconds, read, written
-                    self.timer.resume(batch.prepared.sql, batch.prepared.alias, began, reading)
+                    self.timer.resume(batch.sql, batch.prepared.alias, began, (meter.seconds - seconds, read, written))
                 return reply
 
+        timings = batch.timings
         if seconds < self._plain_seconds_max and timings.is_open:
             timings.latest_inline.append(seconds)  # Hot path: `StatementTimer.count_inline`, inlined
             timings.bytes_read += meter.read - read
             if batch.has_side_effects:
                 timings.bytes_written += meter.written - written
         elif self.timer is not None:
-            batch.timings = self.timer.count_inline(batch.prepared.sql, batch.prepared.alias, seconds, read, written)
+            batch.timings = self.timer.count_inline(batch.sql, batch.prepared.alias, seconds, read, written)
         return reply
 
     def _give_up_batch(self, batch: PreparedBatch, began: float, *, in_block: bool) -> None:
@@ -1021,18 +1016,17 @@ class Session(Client):
         self.replies.prefix = prefix
         self._continue_as_task((batch.planned, batch.formats, False, prefix, batch.prepared), end, commits=True)
         if self.timer is not None:
-            self.timer.resume(batch.prepared.sql, batch.prepared.alias, began, reading)
+            self.timer.resume(batch.sql, batch.prepared.alias, began, reading)
 
     def _run_control(self, batch: PreparedBatch, node: ast.Transaction, described: bool, began: float) -> bytes | None:
         """Run the fast path for BEGIN, COMMIT or ROLLBACK, which need neither a plan nor a snapshot."""
         if self.block.state is FAILED:
             return None
-        prefix = batch.described if described else messages.BIND_COMPLETE
-        reply = transactions.run_fast_path(self, node, prefix)
+        reply = transactions.run_fast_path(self, node, batch.prefixes[described])
         if reply is not None:
-            self.current_sql = batch.prepared.sql
+            self.current_sql = batch.sql
             if self.timer is not None:
-                self.timer.count_control(batch.prepared.sql, began, is_answered=reply != b"")
+                self.timer.count_control(batch.sql, began, is_answered=reply != b"")
         return reply
 
     # ── COPY, errors, the connection ───────────────────────────────────────────────────────────────────────────────

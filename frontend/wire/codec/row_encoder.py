@@ -11,7 +11,7 @@ No loop over columns and no type lookup runs per row:
     for v0, v1 in rows:
         f0 = NULL if v0 is None else INT_TEXT…
         body = f0 + f1
-        append(HEAD[len(body)]); append(body)
+        parts.append(HEAD[len(body)]); parts.append(body)
 
 Hot path: every result row passes through here. A row of one integer in text format costs 0.35 µs alone and 0.17 µs in a
 batch; a pgbench account row costs 0.7 µs and 0.5 µs. tests/frontend/wire/bench_wire.py guards these figures.
@@ -222,41 +222,38 @@ def _source(kinds: tuple[str, ...]) -> str:
     """Generate the source of `factory(E…) -> encode(rows)` for these column templates."""
     functions = ", ".join(f"E{index}" for index, kind in enumerate(kinds) if kind == "function")
     values = "".join(f"v{index}, " for index in range(len(kinds)))
-    fields = [f"f{index}" for index in range(len(kinds))]
+    fields = ["body"] if len(kinds) == 1 else [f"f{index}" for index in range(len(kinds))]
     is_wide = len(kinds) > 4
     lines = [
         f"def factory({functions}):",
         "    def encode(rows, bytes_max=ALL, LENGTHS=LENGTHS, HEADS=HEADS, NULL=NULL, long_bytes=0):",
         "        parts = []",
-        "        append = parts.append",
         f"        for {values.rstrip()} in rows:" if kinds else "        for _ in rows:",
     ]
     for index, kind in enumerate(kinds):
-        statement = _TEMPLATES[kind].format(f=f"f{index}", v=f"v{index}", i=index)
+        statement = _TEMPLATES[kind].format(f=fields[index], v=f"v{index}", i=index)
         if is_wide:
             statement = statement.replace("INT32(n)", "(long_bytes := ADD_FIELD(long_bytes, n)) and INT32(n)")
         lines += [
             f"            if v{index} is None:",
-            f"                f{index} = NULL",
+            f"                {fields[index]} = NULL",
             "            else:",
             f"                {statement}",
         ]
     # Concatenation is faster for few fields, a single join for many.
     if not fields:
-        body = "b''"
-    elif len(fields) <= 3:
-        body = " + ".join(fields)
-    else:
-        body = f"b''.join(({', '.join(fields)}))"
+        lines.append("            body = b''")
+    elif len(fields) > 3:
+        lines.append(f"            body = b''.join(({', '.join(fields)}))")
+    elif len(fields) > 1:
+        lines.append(f"            body = {' + '.join(fields)}")
     lines += [
-        f"            body = {body}",
         "            n = len(body)",
         "            if n < SMALL:",
-        "                append(HEADS[n])",
-        "                append(body)",
+        "                parts.append(HEADS[n])",
+        "                parts.append(body)",
         "                continue",
-        "            append(b'D' + INT32(n + 6) + COUNT)",
-        "            append(body)",
+        "            parts += b'D' + INT32(n + 6) + COUNT, body",
         "            bytes_max -= n",
         "            long_bytes = 0",
         "            if bytes_max < 0:",

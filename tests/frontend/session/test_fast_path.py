@@ -43,8 +43,8 @@ def test_reads_what_the_ordinary_parser_reads(
     assert body.startswith(head)
     ordinary = messages.parse_bind(body)
     assert (ordinary.statement, ordinary.parameter_formats, ordinary.parameters) == (name, formats, parameters)
-    read = bind_reader([lambda data: data + b"!"] * len(parameters), expected_tail)
-    values = read(body, len(head))
+    read = bind_reader([lambda data: data + b"!"] * len(parameters), len(head), expected_tail)
+    values = read(body)
     if tail == expected_tail:
         assert values == [None if value is None else value + b"!" for value in parameters]
     else:
@@ -61,9 +61,9 @@ def test_malformed_messages_are_left_to_the_ordinary_parser(
     place = data.draw(st.integers(len(head), len(body) - 1))
     body[place] = data.draw(st.integers(0, 255))
     cut = bytes(body[: data.draw(st.integers(len(head), len(body)))])
-    read = bind_reader([bytes] * len(parameters), b"\0\0")
+    read = bind_reader([bytes] * len(parameters), len(head), b"\0\0")
     try:
-        values = read(cut, len(head))
+        values = read(cut)
     except struct.error:
         values = None
     try:
@@ -104,8 +104,8 @@ def require_same(decode: Callable[[bytes], int], parameter: bytes) -> None:
         except SqlError as error:
             return error.sqlstate, error.message
 
-    read = bind_reader([decode], b"\0\0")
-    assert outcome(lambda: read(body, len(head))) == outcome(lambda: [decode(parameter)])
+    read = bind_reader([decode], len(head), b"\0\0")
+    assert outcome(lambda: read(body)) == outcome(lambda: [decode(parameter)])
 
 
 def test_only_the_unnamed_portal_has_a_head() -> None:
