@@ -98,7 +98,8 @@ class Switches:
         inline_plans: compile a plan to a plain function that never pauses to let other sessions run. Its work is
             bounded whatever the data.
         shared_yields: the short ranges of a join, subquery or list pause for other sessions together, not one by one.
-            Their rows and their time since the last pause are within a bound.
+            Their rows and their time since the last pause are within a bound. The steps of a recursion pause less often
+            if its rows have a fixed size and it calls no volatile function.
         subquery_memoization: remember a correlated subquery's result by its outer values. It depends on nothing else
             and is not volatile; equal values are identical.
         hashed_subqueries: IN (SELECT …) as an expression tests a hash set. The equality agrees with the hash keys of
@@ -107,14 +108,18 @@ class Switches:
         invariant_hoisting: compute an expression once per execution. It has no columns and is not volatile, and the
             statement does not call set_config.
         precompiled_patterns: compile a LIKE pattern or regular expression with the plan. It is a valid constant.
-        prepared_operands: the contained operand of jsonb's @> and <@ is parsed once per execution, and documents that
-            lack a fragment of its text are rejected unparsed. It has no columns and is not volatile; the text of jsonb
-            is canonical.
+        prepared_operands: the key, path or contained operand of a jsonb operator is parsed once per execution, and
+            documents that lack a fragment of its text are rejected unparsed. It has no columns and is not volatile; the
+            text of jsonb is canonical.
         jsonb_text_search: find a member of a jsonb object by searching for its key. The text is canonical, and the text
-            before the match is a whole number of members.
+            before or after the match is a whole number of members. A path is found in a short document by a decoder
+            that skips all other members.
         merged_frames: a sliding window frame is merged from two partial aggregates. The aggregate is exactly
-            associative, which sums of floats are not; no EXCLUDE.
+            associative, which sums of floats are not; no EXCLUDE. Numerics that are all finite and have one scale are
+            subtracted from a sum instead.
         top_n_sort: a sort under a LIMIT drops rows that cannot be among the first. No WITH TIES.
+        abbreviated_keys: a sort by jsonb first orders objects by their size and first member, and computes whole keys
+            only for ties. Those two decide first in the order of jsonb; all sort keys have one direction.
         numeric_cache: reuse decoded values of a numeric column. Equal stored forms decode to identical values.
         in_place_arrays: PL/pgSQL assigns or appends array elements without copying the array. It has one dimension, and
             only the variable refers to it.
@@ -282,6 +287,7 @@ class Switches:
     jsonb_text_search: bool = True
     merged_frames: bool = True
     top_n_sort: bool = True
+    abbreviated_keys: bool = True
     numeric_cache: bool = True
     in_place_arrays: bool = True
     spilling: bool = True

@@ -52,7 +52,7 @@ CONSTANTS: dict[str, dict[str, float]] = {
     "frontend.sql.executor.gin": {"CHUNK_ENTRIES": 4},
     "frontend.sql.executor.operators": {"MEMO_ENTRIES_MAX": 4},
     "frontend.sql.executor.row_hints": {"PAUSE_READS": 1},
-    "frontend.sql.executor.sorting": {"SORT_RUN": 16, "MERGE_CHUNK": 4, "RUNS_MAX": 4},
+    "frontend.sql.executor.sorting": {"SORT_RUN": 16, "MERGE_CHUNK": 4, "TIES_CHUNK": 4, "RUNS_MAX": 4},
     "frontend.sql.executor.spilling": {"CHUNK_ROWS_MAX": 8, "RECENT_MAX": 4},
     "frontend.sql.executor.windows": {"OVERLAP_ROWS_MIN": 1},
     "frontend.sql.parser.bulk_values": {"ROWS_MIN": 2},

@@ -236,6 +236,10 @@ class KnownRange:
         self.done = True
         if not self.pairs:
             return ()
+        if len(self.pairs) == 1:  # The iterators below would cost more than this row.
+            key = rows_at + self.pairs[0][1]
+            (value,) = look_up((key,), ahead)
+            return ((key, self._meter.count_lookup(key, value)),)
         keys = [rows_at + suffix for _, suffix in self.pairs]
         return zip(keys, map(self._meter.count_lookup, keys, look_up(keys, ahead), strict=False), strict=True)
 

@@ -340,6 +340,18 @@ def jsonb_key(text: str, string_key: Callable[[str], Any] = str) -> tuple[Any, .
     return tuple(key)
 
 
+def abbreviated_key(text: str, full_key: Callable[[str], Any]) -> tuple[int, Any]:
+    """Return a sort key that orders jsonb values like `full_key`, except that different objects may be tied.
+
+    Objects are ordered by their number of members, and then by their first member. The key has only those.
+    """
+    if text[0] != "{" or text == "{}":
+        return 0, full_key(text)
+    members = _members(text)
+    name = next(iter(members))
+    return len(members), full_key(f"{{{_encode_string(name)}: {str(members[name], 'utf-8')}}}")
+
+
 def compare_jsonb(left: str, right: str, string_key: Callable[[str], Any] = str) -> int:
     """Return -1, 0 or 1 by the order of `jsonb_key`. Of two objects, only the members that differ first are parsed."""
     if "[]" in (left, right):
@@ -349,12 +361,38 @@ def compare_jsonb(left: str, right: str, string_key: Callable[[str], Any] = str)
     return _compare(_decoded(left), _decoded(right), string_key)
 
 
-def _decoded(text: str | bytes) -> Any:
+def comparison_with(right: str, string_key: Callable[[str], Any] = str) -> Callable[[str], int]:
+    """Return a function that computes `compare_jsonb(left, right)` for many values of `left`."""
+    if right[0] != "{":
+        return lambda left: compare_jsonb(left, right, string_key)
+    others = [(name, text, _decoded(text)) for name, text in _members(right).items()]
+    count = len(others)
+
+    def compare(left: str) -> int:
+        if left[0] != "{":
+            return -1  # Objects sort after all other values.
+        members = _members(left)
+        if len(members) != count:
+            return -1 if len(members) < count else 1
+
+        # As in `_compare`, the first key or value that differs decides. Equal texts need not be decoded.
+        for place, name in enumerate(members):
+            other_name, other_text, other = others[place]
+            if name != other_name and (order := _compare(name, other_name, string_key)):
+                return order
+            if (text := members[name]) != other_text and (order := _compare(_decoded(text), other, string_key)):
+                return order
+        return 0
+
+    return compare
+
+
+def _decoded(text: str | msgspec.Raw) -> Any:
     """Parse jsonb text into Python's types, with int or Decimal for numbers. Keys stay in their canonical order."""
     try:
         return _decode(text)
     except msgspec.DecodeError:  # an integer of thousands of digits
-        return json.loads(text, parse_int=Decimal, parse_float=Decimal)
+        return json.loads(text if isinstance(text, str) else bytes(text), parse_int=Decimal, parse_float=Decimal)
 
 
 def _extend_key(key: list[Any], value: Any, string_key: Callable[[str], Any]) -> None:
@@ -382,7 +420,7 @@ def _compare(left: Any, right: Any, string_key: Callable[[str], Any]) -> int:
     if type(left) is msgspec.Raw:
         if left == right:
             return 0
-        left, right = _decoded(bytes(left)), _decoded(bytes(right))
+        left, right = _decoded(left), _decoded(right)
 
     # Values of different kinds are ordered by kind: null, string, number, boolean, array, object.
     rank, other = _RANKS[type(left)], _RANKS[type(right)]

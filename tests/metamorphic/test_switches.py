@@ -115,6 +115,7 @@ CHANGES_CODE = {
     "precompiled_patterns": "select id from t where s like '%123'",
     "prepared_operands": "select id from u where jsonb_build_array(a, b) @> '[1]'",
     "top_n_sort": "select b from t order by b limit 2",
+    "abbreviated_keys": "select id from u order by jsonb_build_object('a', a, 'b', b), id",
     "numeric_cache": "select sum(n) from t",
 }
 
@@ -176,7 +177,7 @@ WITNESSES = {
         " for i in 1..4 loop b := a; a[i] := i * i; a[1] := i; end loop; return a || b; end $$",
         "select squares()",
     ),
-    "jsonb_text_search": ("not members", "select id from u where jsonb_build_object(a, b) ?| array['1', '7']"),
+    "jsonb_text_search": ("not members", "select id from u where jsonb_build_object(a, b) ?| array['1', b::text]"),
     "merged_frames": ("_Overlaps.accumulator", "select id, max(b) over (order by id rows 9 preceding) from c"),
     "large_values": (
         "make_patch",

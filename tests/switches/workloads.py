@@ -384,6 +384,7 @@ WORKLOADS: dict[str, Workload] = {
         "moving average of 30 prices", "SELECT avg(price) OVER (ORDER BY id ROWS 29 PRECEDING) FROM product"
     ),
     "top_n_sort": sql("ten best of 20,000 rows", "SELECT * FROM article ORDER BY score DESC, title LIMIT 10"),
+    "abbreviated_keys": sql("sort of 2,000 documents", "SELECT id FROM event ORDER BY doc OFFSET 1990", _EVENTS),
     "numeric_cache": sql(
         "sums of quantities and discounts", "SELECT sum(l_quantity), sum(l_discount) FROM tpch.lineitem"
     ),

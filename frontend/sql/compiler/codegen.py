@@ -179,7 +179,7 @@ class Function:
         self.preamble: list[str] = []
         self.lines: list[str] = []
         self.depth = 1
-        self.growing: list[str] = []
+        self.growing: list[tuple[str, bool]] = []  # (check of a collection, whether its elements are short)
         self.may_stop = False  # The next line is in a `try` block, which is how LIMIT and EXISTS leave their loops.
         self.has_effects = False  # Computing a row locks it or calls a volatile function.
         given = [parameter.partition("=")[0] for parameter in parameters]
@@ -217,7 +217,14 @@ class Function:
 
     @contextmanager
     def spill_when_large(
-        self, collection: str, newest: str, spill: str, counter: str = "", *, hashed: bool = False
+        self,
+        collection: str,
+        newest: str,
+        spill: str,
+        counter: str = "",
+        *,
+        hashed: bool = False,
+        is_short: bool = False,
     ) -> Iterator[None]:
         """Make the code emitted in this context spill `collection` to disk when it exceeds the memory limit.
 
@@ -228,11 +235,12 @@ class Function:
             spill: Source of the statement that spills the collection to disk.
             counter: A local that counts the elements, if `len` does not (as for lists in a dict).
             hashed: Apply the memory limit for hash tables.
+            is_short: The elements have a small size, so a `shared_yield_point` checks only if it yields.
         """
         count = counter or f"len({collection})"
         is_full = f"state.needs_spill({self.module.new_memory_id()}, {count}, {newest}{', True' * hashed})"
         reset = f"; {counter} = 0" if counter else ""
-        self.growing.append(f"if {counter or collection} and {is_full}: {spill}{reset}")
+        self.growing.append((f"if {counter or collection} and {is_full}: {spill}{reset}", is_short))
         yield
         self.growing.pop()
 
@@ -301,9 +309,14 @@ class Function:
         """
         if self.kind == "plain":
             return
-        for check in self.growing:
+        for check, _ in self.growing:
             self.line(check)
         self._yield()
+
+    def _check_sizes(self, *, is_short: bool) -> None:
+        for check, has_short_elements in self.growing:
+            if has_short_elements == is_short:
+                self.line(check)
 
     def _yield(self) -> None:
         if self.kind == "rows":
@@ -338,10 +351,10 @@ class Function:
         """
         if self.kind == "plain":
             return
-        for check in self.growing:
-            self.line(check)
+        self._check_sizes(is_short=False)
         frame, slot, clock = self.need("frame"), self.module.work_slot(), self.module.bind(perf_counter, "clock")
         with self.block(f"if {condition} or {frame}[{slot}] > {WORK_MAX} or {clock}() > {frame}[{slot + 1}]:"):
+            self._check_sizes(is_short=True)
             self._yield()
             self.line(f"{frame}[{slot}] = 0; {frame}[{slot + 1}] = {self.module.work_deadline()}")
 

@@ -299,8 +299,9 @@ class Expressions:
             )
         call = registry.with_types(implementation, [each.type for each in expression.arguments], expression.type)
         cost, shortcut = costs.cost_of(expression.signature), self._shortcut(expression, implementation)
-        build = self.guarded_call(call, cost, expression.arguments, implementation.context, expression.strict, shortcut)
-        return build, [1] * count
+        fixed = implementation.prepare[0] if shortcut is not None and implementation.prepare is not None else -1
+        arguments, takes_context = expression.arguments, implementation.context
+        return self.guarded_call(call, cost, arguments, takes_context, expression.strict, shortcut, fixed), [1] * count
 
     def guarded_call(
         self,
@@ -310,6 +311,7 @@ class Expressions:
         takes_context: bool = False,
         is_strict: bool = True,
         shortcut: Build | None = None,
+        fixed: int = -1,
     ) -> Build:
         """Return a function from argument sources to the source of a call that cannot block the event loop.
 
@@ -317,6 +319,7 @@ class Expressions:
 
         Args:
             shortcut: Returns a faster form of the call, for small arguments.
+            fixed: The index of an argument that is the same for all rows, whose size is measured only once.
         """
         lead = [self.function.need("context")] if takes_context else []
         name = self.module.bind(call, getattr(getattr(call, "func", call), "__name__", "f").strip("<>") or "f")
@@ -324,7 +327,7 @@ class Expressions:
         for place, argument in enumerate(arguments if cost is not None else ()):
             if isinstance(argument, logical.Constant):
                 room_bytes -= value_bytes(argument.value)
-            elif is_string(argument.type):
+            elif is_string(argument.type) or place == fixed:
                 places.append(place)
             elif not is_short(argument.type) and not (
                 argument.type == oids.NUMERIC and cost in (costs.scan, costs.linear)
@@ -339,6 +342,9 @@ class Expressions:
         def build(given: Sequence[str]) -> str:
             codes, lengths = list(given), []
             for place in places:
+                if not is_string(arguments[place].type):
+                    lengths.append(self._on_first_use(f"{self.module.bind(value_bytes, 'size')}({codes[place]})"))
+                    continue
                 code, kept = self._kept(Binding(codes[place]))
                 codes[place] = kept.code
                 lengths.append(f"len({code})" if is_strict else f"len({code} or ())")
@@ -354,7 +360,7 @@ class Expressions:
         if implementation.prepare is not None and ENABLED.prepared_operands and self.function.kind != "plain":
             place, prepare = implementation.prepare
             fixed = expression.arguments[place]
-            if isinstance(fixed, logical.Constant) or self._invariant(fixed):
+            if _is_literal(fixed) or self._invariant(fixed):
                 prepared = self.module.bind(prepare, "prepare")
                 return lambda codes: f"{self._on_first_use(f'{prepared}({codes[place]})')}({codes[1 - place]})"
         made = self._precompiled(expression, implementation)
@@ -934,6 +940,12 @@ def _is_stable(expression: logical.Expression) -> bool:
         )
         for item in walk.walk(expression)
     )
+
+
+def _is_literal(expression: logical.Expression) -> bool:
+    """Check whether the expression is a constant, or an ARRAY[…] of constants."""
+    parts = expression.elements if isinstance(expression, logical.ArrayConstructor) else (expression,)
+    return all(isinstance(part, logical.Constant) for part in parts)
 
 
 def _is_blocking(call: logical.Call) -> bool:

@@ -8,13 +8,15 @@ wrapped. A sort under a LIMIT keeps only the rows that can still be among the fi
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import nullcontext
+from dataclasses import replace
 from functools import partial
 from itertools import zip_longest
 from operator import itemgetter
 from typing import Any
 
+from frontend.evaluation.large_values import guarded_conversion
 from frontend.sql.compiler.codegen import Scope
 from frontend.sql.compiler.expressions import is_atom, is_none
 from frontend.sql.compiler.pipeline import SOME, Consume, Needed, Pipeline
@@ -24,9 +26,9 @@ from frontend.sql.plan import logical
 from frontend.sql.plan.physical import PresortedSort
 from frontend.sql.plan.walk import is_repeatable, produced_columns, references
 from frontend.types import oids
-from frontend.types.collators import Collator, equality_key, order_key
+from frontend.types.collators import Collator, Key, equality_key, order_key
 from frontend.types.floats import descending_float_key
-from frontend.types.json_types import COMPARED_LENGTH_MAX, compare_jsonb
+from frontend.types.json_types import COMPARED_LENGTH_MAX, abbreviated_key, comparison_with
 from frontend.types.registry import is_short
 from storage.optimizations import ENABLED
 
@@ -36,12 +38,13 @@ NEGATABLE = frozenset(
 
 
 def sort_key_code(
-    pipe: Pipeline, keys: Sequence[logical.SortKey], scope: Scope, *, nullable: bool = False
+    pipe: Pipeline, keys: Sequence[logical.SortKey], scope: Scope, *, nullable: bool = False, key_of: Key | None = None
 ) -> tuple[str, bool]:
     """Return (source of a row's sort key, whether to sort in reverse).
 
     Args:
         nullable: Treat every key as nullable, so that the result is comparable with sort keys built elsewhere.
+        key_of: Replaces the sort key function of the keys' type.
     """
     any_nullable = nullable
     reverse = all(key.descending for key in keys)
@@ -53,7 +56,7 @@ def sort_key_code(
         if nullable and not is_atom(code):
             name = pipe.module.fresh("x")
             before, code = f"({name} := {code})", name
-        order = order_key(key.expression.type, key.collator)
+        order = key_of or order_key(key.expression.type, key.collator)
         value = code if order is None else f"{pipe.module.bind(order, 'sort_key')}({code})"
         if key.descending and not reverse:
             if key.expression.type in NEGATABLE:
@@ -75,6 +78,9 @@ def produce_sort(
     pipe: Pipeline, node: logical.Sort, scope: Scope, needed: Needed, consume: Consume, bound: str | None = None
 ) -> None:
     """Emit a sort and a loop over its result. `bound` is the source of the number of rows needed (top-N), if any."""
+    if bound is None and _may_abbreviate(pipe, node.keys):
+        _produce_abbreviated_sort(pipe, node, scope, needed, consume)
+        return
     function, module = pipe.function, pipe.module
     rows, row = module.fresh("rows"), module.fresh("r")
     wanted = needed & produced_columns(node.input)
@@ -93,7 +99,7 @@ def produce_sort(
     if bound is not None:
         worst = module.fresh("worst")
         by_document = node.keys[0].expression.type == oids.JSONB and _has_document_cutoff(node.keys)
-        function.line(f"{worst} = {worst}_document = None; {worst}_full = 2 * {bound} + {32 if by_document else 1024}")
+        function.line(f"{worst} = {worst}_test = None; {worst}_full = 2 * {bound} + {32 if by_document else 1024}")
 
     def keep(inner: Scope) -> None:
         if stop and isinstance(node, PresortedSort):
@@ -114,7 +120,7 @@ def produce_sort(
 
         # A jsonb key is expensive, so the document is first compared with that of the cutoff.
         document = pipe.stored(node.keys[0].expression, inner).code if by_document else ""
-        with function.only_if(document and _may_precede(pipe, node.keys[0], document, f"{worst}_document")):
+        with function.only_if(document and f"{worst}_test is None or {worst}_test({document})"):
             name = function.local(key, "y")
             with function.block(f"if {worst} is None or {name} {'>' if reverse else '<'} {worst}:"):
                 function.line(f"{rows}.append(({name}, {code}, {document}))")
@@ -123,7 +129,8 @@ def produce_sort(
                     function.line(f"del {rows}[{bound}:]")
                     function.line(f"if {rows}: {worst} = {rows}[-1][0]")
                     if document:
-                        function.line(f"if {rows}: {worst}_document = {rows}[-1][2]")
+                        test_of = module.bind(partial(_cutoff_test, node.keys[0]), "cutoff_test")
+                        function.line(f"if {rows}: {worst}_test = {test_of}({rows}[-1][2])")
 
     # Emit the input with `keep` as its consumer. With remote storage, the storage nodes can apply the bound too.
     if stop:
@@ -150,22 +157,69 @@ def produce_sort(
         consume({**scope, **pipe.unpack(row, layout)})
 
 
+def _may_abbreviate(pipe: Pipeline, keys: Sequence[logical.SortKey]) -> bool:
+    """Check whether a sort's first key is jsonb, and all its keys have one direction."""
+    if keys[0].expression.type != oids.JSONB or pipe.function.kind == "plain" or not ENABLED.abbreviated_keys:
+        return False
+    return all(key.descending == keys[0].descending for key in keys)
+
+
+def _produce_abbreviated_sort(
+    pipe: Pipeline, node: logical.Sort, scope: Scope, needed: Needed, consume: Consume
+) -> None:
+    """Emit a sort by the start of a jsonb value, in which only tied rows get the whole, expensive key."""
+    function, module = pipe.function, pipe.module
+    first, *others = node.keys
+    rows, row = function.local("[]", "rows"), module.fresh("r")
+    wanted = needed & produced_columns(node.input)
+    layout: dict[int, tuple[int, bool]] = {}
+    document_key = order_key(oids.JSONB, first.collator)
+    assert document_key is not None
+    abbreviate = guarded_conversion(partial(abbreviated_key, full_key=document_key))
+
+    # Each row is kept as (abbreviated key, row, document, the other keys). NULLs are tied only with each other.
+    def keep(inner: Scope) -> None:
+        document = pipe.stored(first.expression, inner)
+        held = replace(first, expression=logical.CaseValue(type=oids.JSONB))
+        key, _ = sort_key_code(pipe, (held,), {("case", 0): document}, key_of=abbreviate)
+        rest = sort_key_code(pipe, others, inner)[0] if others else "0"
+        code, places, _ = pipe.pack(inner, wanted)
+        layout.update(places)
+        function.line(f"{rows}.append(({key}, {code}, {document.code}, {rest}))")
+
+    def full_key(kept: tuple[Any, ...]) -> tuple[Any, Any]:
+        return (0 if kept[2] is None else document_key(kept[2])), kept[3]
+
+    order = module.bind(sorting.SortOrder(_FIRST, first.descending), "order")
+    with function.spill_when_large(rows, f"{rows}[-1]", pipe.spilled(sorting.spill_sorted, rows, order)):
+        pipe.produce_all(node.input, scope, wanted | references(node.keys), keep)
+    if instrument := pipe.plans.instrument_of(pipe, node):
+        function.line(f"{instrument}.record_sort({rows}, False)")
+
+    call = f"{module.bind(sorting.sort_rows, 'sort_rows')}({rows}, {order})"
+    function.line(f"{rows} = {pipe.call(call)}")
+    finish = module.bind(partial(sorting.break_ties, full_key=full_key, reverse=first.descending), "break_ties")
+    pipe.consume_batches(f"{finish}(state, {rows})", row, lambda: consume({**scope, **pipe.unpack(row, layout)}))
+
+
 def _has_document_cutoff(keys: Sequence[logical.SortKey]) -> bool:
     """Check whether a top-N sort by jsonb may reject a row by one comparison, which costs far less than its key."""
     return is_repeatable(keys[0].expression) and all(isinstance(key.expression, logical.ColumnRef) for key in keys[1:])
 
 
-def _may_precede(pipe: Pipeline, key: logical.SortKey, document: str, cutoff: str) -> str:
-    """Return the source of a test that fails only if the jsonb value `document` sorts after `cutoff`."""
+def _cutoff_test(key: logical.SortKey, last: str | None) -> Callable[[str | None], bool] | None:
+    """Return a test that fails only for jsonb values that sort after `last`, or None if no such test is cheap."""
+    if last is None or len(last) >= COMPARED_LENGTH_MAX:
+        return None
     string_key = str if key.collator is None or key.collator.order is None else key.collator.key
-    after = -1 if key.descending else 1
+    compare, after = comparison_with(last, string_key), -1 if key.descending else 1
 
-    def may_precede(value: str | None, last: str | None) -> bool:
-        if value is None or last is None or not len(last) < 4 * len(value) < COMPARED_LENGTH_MAX:
+    def may_precede(value: str | None) -> bool:
+        if value is None or not len(last) < 4 * len(value) < COMPARED_LENGTH_MAX:
             return True  # A much longer cutoff would cost more than the key, and a large value needs its guard.
-        return compare_jsonb(value, last, string_key) != after
+        return compare(value) != after
 
-    return f"{pipe.module.bind(may_precede, 'may_precede')}({document}, {cutoff})"
+    return may_precede
 
 
 def _stop_after(pipe: Pipeline, node: PresortedSort, scope: Scope, seen: str, enough: str) -> None:

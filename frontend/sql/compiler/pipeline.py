@@ -130,13 +130,15 @@ class Pipeline:
         name = self.module.bind(spill, spill.__name__)
         return f"{collection} = yield from {name}({', '.join(['state', collection, *arguments])})"
 
-    def spilling_rows(self, rows: str) -> AbstractContextManager[None]:
+    def spilling_rows(self, rows: str, *, is_short: bool = False) -> AbstractContextManager[None]:
         """Make the code emitted in this context spill the list `rows` when it is too large."""
-        return self.function.spill_when_large(rows, f"{rows}[-1]", self.spilled(spilling.spill_rows, rows))
+        spill = self.spilled(spilling.spill_rows, rows)
+        return self.function.spill_when_large(rows, f"{rows}[-1]", spill, is_short=is_short)
 
-    def spilling_set(self, seen: str, newest: str) -> AbstractContextManager[None]:
+    def spilling_set(self, seen: str, newest: str, *, is_short: bool = False) -> AbstractContextManager[None]:
         """Make the code emitted in this context spill the set `seen` when it is too large."""
-        return self.function.spill_when_large(seen, newest, self.spilled(spilling.spill_set, seen), hashed=True)
+        spill = self.spilled(spilling.spill_set, seen)
+        return self.function.spill_when_large(seen, newest, spill, hashed=True, is_short=is_short)
 
     # ── rows as values ─────────────────────────────────────────────────────────────────────────────────────────────
 

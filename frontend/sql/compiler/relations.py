@@ -30,7 +30,9 @@ from frontend.sql.plan.virtual_relations import Condition, VirtualScanRequest
 from frontend.sql.plan.walk import produced_columns, references
 from frontend.types import oids
 from frontend.types.collators import equality_key
+from frontend.types.registry import is_short
 from storage.encoding.records import record_class_for
+from storage.optimizations import ENABLED
 
 VALUES_CODE_MAX = 20  # Longer VALUES lists are built with one statement per row instead of one list expression.
 
@@ -438,6 +440,7 @@ def produce_project_set(
 # ── WITH ────────────────────────────────────────────────────────────────────────────────────────────────────────────
 
 _STEPS_PER_STEP_AHEAD = 32
+_SHORT_STEPS_PER_STEP_AHEAD = 2
 _STEPS_AHEAD_MAX = 64
 
 
@@ -501,17 +504,21 @@ def _recursive(cte: logical.CteDefinition, pipe: Pipeline, scope: Scope) -> None
     if cte.distinct:
         function.line("seen = set(); key = None")
         keys = [equality_key(item.type, collator) for item, collator in zip_longest(cte.plan.columns, cte.collators)]
-        key_of = module.bind(operators.row_key_maker(keys), "key_of")
+        key = f"{module.bind(operators.row_key_maker(keys), 'key_of')}(row)" if any(keys) else "row"
+    has_short_rows = ENABLED.shared_yields and all(is_short(column.type) for column in cte.plan.columns)
 
     def gather(plan: logical.Plan, inner: Scope) -> None:
         def consume(row: Scope) -> None:
             function.line(f"row = {row_code(row, [column.id for column in plan.columns])}")
-            with function.block(f"if (key := {key_of}(row)) not in seen:") if cte.distinct else nullcontext():
+            with function.block(f"if (key := {key}) not in seen:") if cte.distinct else nullcontext():
                 function.line("seen.add(key); fresh.append(row)" if cte.distinct else "fresh.append(row)")
                 function.push("row")  # Push now: a LIMIT may stop an endless iteration.
 
         function.line("fresh = []")
-        with pipe.spilling_rows("fresh"), pipe.spilling_set("seen", "key") if cte.distinct else nullcontext():
+        with (
+            pipe.spilling_rows("fresh", is_short=has_short_rows),
+            pipe.spilling_set("seen", "key", is_short=has_short_rows) if cte.distinct else nullcontext(),
+        ):
             pipe.produce(plan, inner, produced_columns(plan), consume)
 
     gather(cte.plan, scope)
@@ -522,9 +529,11 @@ def _recursive(cte: logical.CteDefinition, pipe: Pipeline, scope: Scope) -> None
     with function.block(f"while fresh or {module.bind(spilling.count_of, 'count_of')}(fresh):"):
         function.line(f"{work_table} = fresh")
         # A yield costs more than a step with one row. But rows may grow with each step, so a query that a LIMIT ends
-        # may run ahead by only a small share of its steps.
+        # may run ahead by only a small share of its steps. Short rows cannot grow, which allows a larger share.
+        is_steady = has_short_rows and not walk.is_volatile(cte.recursive_step)
+        divisor = _SHORT_STEPS_PER_STEP_AHEAD if is_steady else _STEPS_PER_STEP_AHEAD
         with function.block("if (step := step + 1) > yield_step:"):
-            function.line(f"yield_step = step + min(step // {_STEPS_PER_STEP_AHEAD}, {_STEPS_AHEAD_MAX})")
+            function.line(f"yield_step = step + min(step // {divisor}, {_STEPS_AHEAD_MAX})")
             function.yield_point()
         gather(cte.recursive_step, {**scope, cte.id: _new_version(pipe)})
     pipe.plans.recursing.remove(cte.id)

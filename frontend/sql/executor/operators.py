@@ -137,8 +137,6 @@ def zip_function_rows(
 
 def row_key_maker(keys: Sequence[Callable[[Any], Any] | None]) -> Callable[[tuple[Any, ...]], Any]:
     """Return a function from a row to a hash key that is equal for equal rows, with NULLs equal."""
-    if not any(keys):
-        return lambda row: row
     return lambda row: tuple(
         [value if key is None or value is None else key(value) for key, value in zip(keys, row, strict=True)]
     )

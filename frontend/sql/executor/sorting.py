@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from functools import cmp_to_key
 from heapq import merge
-from itertools import chain, islice
+from itertools import batched, chain, groupby, islice
 from operator import itemgetter, length_hint
 from typing import Any
 
@@ -25,6 +25,7 @@ from frontend.sql.executor.temporary_files import Place, TemporaryFile, Temporar
 EMPTY: list[Any] = []
 SORT_RUN = 4096  # Rows sorted without yielding, which takes 1 to 3 ms.
 MERGE_CHUNK = 512
+TIES_CHUNK = 128  # Whole keys that are computed without yielding, which takes 1 to 3 ms.
 
 _KEY_LENGTH_MAX = 2_000_000
 """The characters, bytes and elements that the keys of one uninterrupted sort may have together."""
@@ -167,6 +168,37 @@ def sort_all(state: ExecutionState, chunks: Iterable[list[Any]], order: SortOrde
             rows = yield from spill_sorted(state, rows, order)
         yield EMPTY
     return (yield from sort_rows(rows, order))
+
+
+def break_ties(
+    state: ExecutionState, rows: Iterable[Any], full_key: Callable[[Any], Any], reverse: bool
+) -> Iterator[list[Any]]:
+    """Finish a sort by abbreviated keys, and yield its rows in lists, which may be empty.
+
+    Args:
+        rows: Tuples that start with (abbreviated key, row), sorted by that key.
+        full_key: Returns the whole key of such a tuple. It is called only for those that are tied.
+    """
+    order = SortOrder(reverse=reverse)
+    batch: list[Any] = []
+    for _, tied in groupby(rows, order.key):
+        some = list(islice(tied, TIES_CHUNK))
+        ordered: Iterable[Any] = some
+
+        # Most groups are small. A large one must yield while it is sorted, and may have to spill.
+        if len(some) == TIES_CHUNK:
+            keyed = ((full_key(each), each[1]) for each in chain(some, tied))
+            ordered = yield from sort_all(state, map(list, batched(keyed, TIES_CHUNK, strict=False)), order)
+        elif len(some) > 1:
+            ordered = pairs = [(full_key(each), each[1]) for each in some]
+            order.sort(pairs)
+
+        for each in ordered:
+            batch.append(each[1])
+            if len(batch) >= TIES_CHUNK:
+                yield batch
+                batch = []
+    yield batch
 
 
 _SORTED = -1

@@ -17,6 +17,7 @@ from collections import defaultdict
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import partial
+from itertools import islice, pairwise, repeat
 from operator import itemgetter
 from typing import Any
 
@@ -35,7 +36,7 @@ EMPTY: list[Any] = []
 ROWS_PER_YIELD = 512
 
 
-_ORDER = itemgetter(1)
+_ORDER, _PAYLOAD = itemgetter(1), itemgetter(2)
 
 
 def compute(plan: WindowPlan, state: ExecutionState, rows: list[Any], start_offset: Any, end_offset: Any) -> Yields:
@@ -75,10 +76,10 @@ def compute(plan: WindowPlan, state: ExecutionState, rows: list[Any], start_offs
     result: list[tuple[Any, ...]] = []
     for partition in groups.values():
         values = yield from _partition(plan, context, partition, start_offset, end_offset)
-        for place, row in enumerate(partition):
-            result.append((row[2], tuple([column[place] for column in values])))
-            if not place % ROWS_PER_YIELD:
-                yield EMPTY
+        pairs = zip(map(_PAYLOAD, partition), zip(*values, strict=True) if values else repeat(()), strict=False)
+        for _ in range(0, len(partition), ROWS_PER_YIELD):
+            result += islice(pairs, ROWS_PER_YIELD)
+            yield EMPTY
     return result
 
 
@@ -138,13 +139,14 @@ def _peers(plan: WindowPlan, rows: list[Any]) -> tuple[Sequence[int], Sequence[i
     size = len(rows)
     if not plan.ordered:
         return [0] * size, [size] * size
-    starts, ends = [0] * size, [0] * size
-    begin = 0
-    for place in range(1, size + 1):
-        if place == size or rows[place][1] != rows[begin][1]:
-            starts[begin:place] = [begin] * (place - begin)
-            ends[begin:place] = [place] * (place - begin)
-            begin = place
+    edges = [place for place in range(1, size) if rows[place][1] != rows[place - 1][1]]
+    if len(edges) == size - 1:  # Each row is its own only peer.
+        return range(size), range(1, size + 1)
+    starts: list[int] = []
+    ends: list[int] = []
+    for begin, end in pairwise([0, *edges, size]):
+        starts += [begin] * (end - begin)
+        ends += [end] * (end - begin)
     return starts, ends
 
 
@@ -164,8 +166,8 @@ def _bounds(
     else:
         shift = -offset if kind == "preceding" else offset
     if plan.frame.mode == "rows":
-        shift += not is_start
-        return [min(max(place + shift, 0), size) for place in range(size)]
+        shift = min(max(shift + (not is_start), -size), size)
+        return [*repeat(0, -shift), *range(max(shift, 0), min(size + shift, size)), *repeat(size, shift)]
     groups = sorted(set(edges))
     moved = {}
     for at, edge in enumerate(groups, shift):
@@ -304,7 +306,10 @@ def _aggregate(plan: WindowPlan, call: WindowCallPlan, keep: list[bool] | None, 
     # Otherwise the accumulator holds the rows from `low` to `high`, and is moved from each frame to the next.
     accumulator = create()
     removes = hasattr(accumulator, "remove")
-    merges = hasattr(accumulator, "merge") and size > OVERLAP_ROWS_MIN and ENABLED.merged_frames
+    if hasattr(accumulator, "can_remove"):  # The inverse function is exact only for some values.
+        is_sliding = size > 1 and partition.frame_start[-1] > 0
+        removes = is_sliding and ENABLED.merged_frames and accumulator.can_remove(*arguments)
+    merges = hasattr(accumulator, "merge") and not removes and size > OVERLAP_ROWS_MIN and ENABLED.merged_frames
     overlaps = _Overlaps(create, taken, keep) if merges else None
     low = high = 0
     current: Any = None
@@ -332,7 +337,7 @@ def _aggregate(plan: WindowPlan, call: WindowCallPlan, keep: list[bool] | None, 
                 accumulator.add(*taken[high])
             high += 1
             work += 1
-        low, high = start, max(high, end)
+        low = start
         current = accumulator.result()
         known = True
         values.append(current)

@@ -12,9 +12,10 @@ The most used aggregates (count, sum and avg of integers, min and max of types t
 `inline` templates, so that a grouped scan runs `state += value` in generated code instead of calling a method for each
 row.
 
-Integer accumulators implement `remove`, which a sliding window frame uses to drop a row. Numeric sums do not, because
-the scale of the sum depends on the rows in the frame; like min and max, they implement `merge`. Float sums implement
-neither, because their rounding depends on the order of the additions.
+Integer accumulators implement `remove`, which a sliding window frame uses to drop a row. The scale of a numeric sum
+depends on the rows in the frame, so its `remove` is valid only for a partition that `can_remove` accepts. For the
+others, it implements `merge`, like min and max. Float sums implement neither, because their rounding depends on the
+order of the additions.
 """
 
 from __future__ import annotations
@@ -33,7 +34,13 @@ from frontend.errors import SqlError
 from frontend.evaluation.large_values import check_element_count, check_value_size
 from frontend.sql.functions.dates.datetime_arithmetic import interval_divide, interval_plus_interval
 from frontend.sql.functions.numeric.numbers import float_overflow, int8_checked
-from frontend.sql.functions.numeric.numeric_division import add_exactly, average, average_of_integers
+from frontend.sql.functions.numeric.numeric_division import (
+    add_exactly,
+    average,
+    average_of_integers,
+    have_one_scale,
+    subtract_exactly,
+)
 from frontend.types.arrays import dimensions as dimensions_of
 from frontend.types.arrays import lower_bounds, stacked
 from frontend.types.registry import sort_key
@@ -138,6 +145,12 @@ class _NumericSum:
     def add(self, value: Decimal) -> None:
         self.total = add_exactly(self.total, value)
         self.count += 1
+
+    can_remove = staticmethod(have_one_scale)
+
+    def remove(self, value: Decimal) -> None:
+        self.total = subtract_exactly(self.total, value)
+        self.count -= 1
 
     def merge(self, other: _NumericSum) -> None:
         self.total = add_exactly(self.total, other.total)

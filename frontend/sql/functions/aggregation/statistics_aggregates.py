@@ -15,7 +15,13 @@ from typing import Any
 
 from frontend.builtin.registry import Accumulator, aggregate
 from frontend.sql.functions.numeric.numbers import float_overflow
-from frontend.sql.functions.numeric.numeric_division import EXACT, add_exactly, variance
+from frontend.sql.functions.numeric.numeric_division import (
+    add_exactly,
+    have_one_scale,
+    multiply_exactly,
+    subtract_exactly,
+    variance,
+)
 
 # ── exact ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 
@@ -52,7 +58,14 @@ class NumericVariance:
     def add(self, value: Decimal) -> None:
         self.count += 1
         self.total = add_exactly(self.total, value)
-        self.squares = add_exactly(self.squares, EXACT.multiply(value, value))
+        self.squares = add_exactly(self.squares, multiply_exactly(value, value))
+
+    can_remove = staticmethod(have_one_scale)
+
+    def remove(self, value: Decimal) -> None:
+        self.count -= 1
+        self.total = subtract_exactly(self.total, value)
+        self.squares = subtract_exactly(self.squares, multiply_exactly(value, value))
 
     def merge(self, other: NumericVariance) -> None:
         self.count += other.count

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable
+from decimal import Decimal
 from functools import partial
 from itertools import islice
 from typing import Any
@@ -23,10 +24,14 @@ from frontend.sql.functions.json.json_scanning import (
     element_start,
     elements,
     kind_of,
+    label_of,
     member,
+    member_reader,
     member_start,
+    member_text_reader,
     members,
     path_index,
+    path_reader,
     path_start,
     readable,
     text_at,
@@ -50,7 +55,7 @@ def json_object_field(document: str, key: str) -> str | None:
     return member(readable(document), key)
 
 
-@scalar("jsonb_object_field(jsonb,text)")
+@scalar("jsonb_object_field(jsonb,text)", prepare=(1, member_reader))
 def jsonb_object_field(document: str, key: str) -> str | None:
     return value_at(document, member_start(document, 0, key))
 
@@ -60,7 +65,7 @@ def json_object_field_text(document: str, key: str) -> str | None:
     return as_text(member(readable(document), key))
 
 
-@scalar("jsonb_object_field_text(jsonb,text)")
+@scalar("jsonb_object_field_text(jsonb,text)", prepare=(1, member_text_reader))
 def jsonb_object_field_text(document: str, key: str) -> str | None:
     return text_at(document, member_start(document, 0, key))
 
@@ -93,7 +98,7 @@ def json_extract_path(document: str, path: list[str | None]) -> str | None:
     return descend(readable(document).strip(" \t\n\r"), path)
 
 
-@scalar("jsonb_extract_path(jsonb,_text)")
+@scalar("jsonb_extract_path(jsonb,_text)", prepare=(1, partial(path_reader, False)))
 def jsonb_extract_path(document: str, path: list[str | None]) -> str | None:
     return value_at(document, path_start(document, path))
 
@@ -103,7 +108,7 @@ def json_extract_path_text(document: str, path: list[str | None]) -> str | None:
     return as_text(json_extract_path(document, path))
 
 
-@scalar("jsonb_extract_path_text(jsonb,_text)")
+@scalar("jsonb_extract_path_text(jsonb,_text)", prepare=(1, partial(path_reader, True)))
 def jsonb_extract_path_text(document: str, path: list[str | None]) -> str | None:
     return text_at(document, path_start(document, path))
 
@@ -226,15 +231,22 @@ def _containment_test(part: str) -> Callable[[str], bool]:
     fragments = sorted(fragments, key=len, reverse=True)[:_SEARCHES_MAX]
     by_member = isinstance(wanted, dict) and 0 < len(wanted) <= _SEARCHES_MAX
 
+    # A string, a boolean and null have one spelling each, which is not the start of any other value's.
+    searches = [
+        (key, label_of(key), value, "" if isinstance(value, dict | list | Decimal) else dump_json(value))
+        for key, value in (wanted.items() if by_member else ())
+    ]
+
     def test(document: str) -> bool:
         for fragment in fragments:
             if fragment not in document:
                 return False
         if not by_member:
             return _document_contains(values_of(document), wanted)
-        for key, value in wanted.items():
-            start = member_start(document, 0, key)
-            if start < 0 or not _contains(values_of(document, start), value):
+        for key, label, value, spelling in searches:
+            if (start := member_start(document, 0, key, label)) < 0:
+                return False
+            if not (document.startswith(spelling, start) if spelling else _contains(values_of(document, start), value)):
                 return False
         return True
 
@@ -262,7 +274,13 @@ def _top_strings(document: str) -> set[str]:
     return {str(as_text(document))} if kind == "string" else set()
 
 
-@scalar("jsonb_exists(jsonb,text)")
+def _existence_test(key: str) -> Callable[[str], bool]:
+    """Return a function that computes `document ? key`, for many documents. Most lack even the text of the key."""
+    spelling = dump_json(key)
+    return lambda document: spelling in document and jsonb_exists(document, key)
+
+
+@scalar("jsonb_exists(jsonb,text)", prepare=(1, _existence_test))
 def jsonb_exists(document: str, key: str) -> bool:
     return member_start(document, 0, key) >= 0 if document[0] == "{" else key in _top_strings(document)
 
@@ -279,8 +297,24 @@ def _any_or_all(decisive: bool, document: str, keys: list[Any]) -> bool:
     return not decisive
 
 
-scalar("jsonb_exists_any(jsonb,_text)")(partial(_any_or_all, True))
-scalar("jsonb_exists_all(jsonb,_text)")(partial(_any_or_all, False))
+def _any_or_all_test(decisive: bool, keys: list[Any]) -> Callable[[str], bool]:
+    """Return a function that computes `_any_or_all` of a document, for many documents."""
+    flat = [*flatten(keys)] if keys and isinstance(keys[0], list) else keys
+    if len(flat) > _SEARCHES_MAX:
+        return lambda document: _any_or_all(decisive, document, flat)
+    searches = [(key, dump_json(key)) for key in flat if key is not None]
+
+    def test(document: str) -> bool:
+        for key, spelling in searches:
+            if (spelling in document and jsonb_exists(document, key)) is decisive:
+                return decisive
+        return not decisive
+
+    return test
+
+
+scalar("jsonb_exists_any(jsonb,_text)", prepare=(1, partial(_any_or_all_test, True)))(partial(_any_or_all, True))
+scalar("jsonb_exists_all(jsonb,_text)", prepare=(1, partial(_any_or_all_test, False)))(partial(_any_or_all, False))
 
 
 # ── changing ────────────────────────────────────────────────────────────────────────────────────────────────────────

@@ -21,7 +21,7 @@ from frontend.sql.functions.numeric.numeric_division import (
     DISPLAY_SCALE_MAX,
     SIGNIFICANT_DIGITS_MIN,
     divide,
-    quotient_scale,
+    quotient,
     square_root,
 )
 from frontend.types.numeric import (
@@ -119,7 +119,10 @@ def numeric_divide(left: Decimal, right: Decimal) -> Decimal:
         return _divide_special(left, right)
     if not right:
         raise division_by_zero()
-    return _finish(divide(left, right, quotient_scale(left, right)))
+    result = quotient(left, right)
+    if result.adjusted() >= INTEGER_DIGITS_MAX:
+        raise numeric_overflow()
+    return result
 
 
 @scalar("numeric_div_trunc(numeric,numeric)", "div(numeric,numeric)")
@@ -181,10 +184,12 @@ def numeric_floor(value: Decimal) -> Decimal:
 def numeric_round(value: Decimal, scale: int = 0) -> Decimal:
     if not value.is_finite():
         return value
-    if not 0 <= scale <= SCALE_MAX:
-        # Rounding one place beyond the largest number already gives 0.
-        scale = min(max(scale, -INTEGER_DIGITS_MAX - 1), SCALE_MAX)
-    return _finish(round_to_scale(value, scale))
+    if 0 <= scale <= SCALE_MAX:
+        rounded = value.quantize(unit_of_scale(scale), None, EXACT)  # Hot path: `round_to_scale`, inlined
+        return rounded if rounded and rounded.adjusted() < INTEGER_DIGITS_MAX else _finish(rounded)
+
+    # Rounding one place beyond the largest number already gives 0.
+    return _finish(round_to_scale(value, min(max(scale, -INTEGER_DIGITS_MAX - 1), SCALE_MAX)))
 
 
 @scalar("trunc(numeric)", "trunc(numeric,int4)")
