@@ -3,6 +3,7 @@
     python -m loadtest.bulk                    one million rows
     python -m loadtest.bulk --rows 100000      a smaller table
     python -m loadtest.bulk --against COMMIT   also with an earlier build
+    python -m loadtest.bulk --memory-mib 256   with that `memory_bytes`; fails if a statement runs out of memory
 
 For each step and server, the table shows the CPU time of the server's processes, background work included, and the
 client's elapsed time, both in µs per row. Values are random, so that no cache of converted values hides their cost.
@@ -175,10 +176,12 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m loadtest.bulk", description="bulk work on both servers")
     parser.add_argument("--rows", type=int, default=1_000_000)
     parser.add_argument("--against", metavar="COMMIT")
+    parser.add_argument("--memory-mib", type=int, default=0, help="for this checkout's node; 0 for its default")
     given = parser.parse_args()
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="boreal-bulk-")))
-        servers = [postgresql_server(), boreal_server()]
+        limit = {"BOREAL_MEMORY_BYTES": str(given.memory_mib << 20)}
+        servers = [postgresql_server(), boreal_server(environment=limit)]
         if given.against:
             servers.append(build_server(stack.enter_context(checkout(given.against)), "earlier"))
         targets = [stack.enter_context(server) for server in servers]

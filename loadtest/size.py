@@ -2,6 +2,7 @@
 
     python -m loadtest.size                                  10 GB with 1 GiB of memory; needs root and 35 GB of disk
     python -m loadtest.size --gigabytes 0.1 --memory-mib 0   a small table, without a limit on memory
+    python -m loadtest.size --against COMMIT                 also with an earlier build
 
 The rows have random keys and two secondary indexes, and do not compress. The limit on memory is a cgroup, so it
 includes the file cache. Another session writes to the table during every step but the restart, and does not retry. The
@@ -17,7 +18,7 @@ import os
 import random
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, nullcontext
 from functools import partial
@@ -27,10 +28,10 @@ from typing import Any
 
 import psycopg
 
-from loadtest.builds import wait_until_idle
+from loadtest.builds import checkout, start_command, wait_until_idle
 from loadtest.compare import POSTGRESQL_SETTINGS, run
 from loadtest.cpu_time import cpu_time_seconds
-from loadtest.node_process import NodeProcess
+from loadtest.node_process import START, NodeProcess
 from loadtest.postgresql import PostgresServer
 from loadtest.quotas import limited_memory
 from loadtest.single_node import directory_bytes
@@ -170,9 +171,9 @@ class Benchmark:
 
 
 @contextmanager
-def _boreal() -> Iterator[NodeProcess | PostgresServer]:
+def _boreal(command: Sequence[str] = START) -> Iterator[NodeProcess | PostgresServer]:
     with tempfile.TemporaryDirectory(prefix="boreal-size-") as directory:
-        node = NodeProcess(Path(directory))
+        node = NodeProcess(Path(directory), command=command)
         try:
             node.start()
             yield node
@@ -186,11 +187,16 @@ def main() -> None:
     parser.add_argument("--gigabytes", type=float, default=10.0, help="the size of the rows")
     parser.add_argument("--memory-mib", type=int, default=1024, help="for the server and the client; 0 for no limit")
     parser.add_argument("--only", choices=["Boreal", "PostgreSQL"])
+    parser.add_argument("--against", metavar="COMMIT")
     options = parser.parse_args()
+    row_count = max(LOAD_STEPS, round(options.gigabytes * 1e9 / ROW_BYTES))
     with limited_memory(options.memory_mib << 20) if options.memory_mib else nullcontext():
         for name in [options.only] if options.only else ["Boreal", "PostgreSQL"]:
             with _boreal() if name == "Boreal" else PostgresServer(POSTGRESQL_SETTINGS, free_port()) as server:
-                Benchmark(name, server).run(max(LOAD_STEPS, round(options.gigabytes * 1e9 / ROW_BYTES)))
+                Benchmark(name, server).run(row_count)
+        if options.against:
+            with checkout(options.against) as tree, _boreal(start_command(tree)) as server:
+                Benchmark("earlier", server).run(row_count)
 
 
 if __name__ == "__main__":

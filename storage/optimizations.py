@@ -167,7 +167,8 @@ class Switches:
         storage_pushdown: storage nodes filter the rows of a stateless gateway's scan, and merge them into partial
             aggregates or keep the first of an order. The transaction has not written the scanned range, and no volatile
             function or routine would miss a row; the gateway tests the filter again.
-        bloom_filters: a point read skips the files whose filter lacks its key. The key's columns have 16 bytes or more.
+        bloom_filters: a point read skips the files and staged rows whose filter lacks its key. For files, the key's
+            columns have 16 bytes or more.
         tombstone_skip: a scan starts after a run of deleted keys. Nothing has been written into the run since it was
             seen.
         row_hints: guess the row id for an integer primary key that is a separate index. The row found is checked; not

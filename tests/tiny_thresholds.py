@@ -65,7 +65,7 @@ CONSTANTS: dict[str, dict[str, float]] = {
     "storage.encoding.large_values": {"UNCHANGED_BYTES_MIN": 3},
     "storage.mvcc.value_store": {"SEPARATE_BYTES_MIN": 10},
     "storage.external_sort": {"RUN_LENGTH": 16, "BLOCKS_PER_RUN": 4, "RUNS_MAX": 6, "SORTED_BYTES_MAX": 8192},
-    "storage.local.write_spill": {"GROUP_KEYS": 3},
+    "storage.local.write_spill": {"GROUP_KEYS": 3, "LOGGED_BYTES_MIN": 20},
     "storage.mvcc.derived_indexes": {"STEP_ROWS": 7},
     "storage.mvcc.store": {"NEAR_ROWS": 3, "ITERATOR_EVENTS_MAX": 5},
     "storage.cache.pages": {"PAGE_ROWS": 6},

@@ -59,7 +59,7 @@ class NodeOptions:
 
     Attributes:
         transaction_bytes_max: Limit on the post-images of one transaction (54000 if exceeded). With `overflow`, it
-            limits only the part kept in memory.
+            is the size at which a transaction first checks whether to spill (`Overflow.next_check_bytes`).
         overflow: Spill storage for post-images beyond that limit.
         temporary_bytes_max: Memory limit for all temporary tables together (53400 if exceeded).
         temporary_directory: Directory for the spill files of statements. None: the system's default.

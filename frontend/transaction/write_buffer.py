@@ -85,9 +85,6 @@ _NEW = 2
 UNDO_BATCH_SIZE = 5000
 """The number of writes undone in one step, which takes a few milliseconds."""
 
-_IN_MEMORY_MAX = 250_000
-"""The number of buffered writes above which further writes received from a forked worker are spilled to disk."""
-
 _REPLACED_BYTES_MAX = 256 << 20
 _REPLACED_ROW_BYTES = 200
 """Python's memory overhead for a row in the undo list, excluding its value."""
@@ -261,8 +258,8 @@ class WriteBuffer:
     def _is_spilled(self) -> bool:
         """Check whether new writes go to disk, and start spilling if necessary.
 
-        Called once the writes exceed `bytes_max`. If spilling is not available, `bytes_max` is increased to the
-        transaction size limit and the writes stay in memory.
+        Called once the writes exceed `bytes_max`. If they still fit into memory, `bytes_max` is increased to the next
+        check. If spilling is not available, it is increased to the transaction size limit.
 
         Raises:
             SqlError: 54000 if the transaction size limit is exceeded; 53100 if writing to disk fails.
@@ -277,6 +274,9 @@ class WriteBuffer:
                 self.bytes_max = limit
             return False
         if isinstance(writes, dict):
+            if (next_bytes := overflow.next_check_bytes(self.bytes, len(writes))) > self.bytes:
+                self.bytes_max = next_bytes
+                return False
             with disk_errors():
                 overflow.start_spilling(self)
         return True
@@ -356,7 +356,7 @@ class WriteBuffer:
                 memory.update(changed)
                 if self._ordered is not None:
                     self._unsorted.extend(changed)
-                if self.overflow is not None and len(memory) > _IN_MEMORY_MAX:
+                if self.overflow is not None and len(memory) > self.overflow.writes_max:
                     self.overflow.start_spilling(self)
             else:
                 old = [key for key in changed if key in writes]
@@ -371,7 +371,7 @@ class WriteBuffer:
     def _forget_writes(self) -> None:
         if isinstance(self.writes, SpilledWrites):
             assert self.overflow is not None
-            before, self.writes, self.bytes_max = self.writes, {}, self.overflow.memory_bytes_max
+            before, self.writes, self.bytes_max = self.writes, {}, self.overflow.next_check_bytes()
             before.close()
         else:
             self.writes.clear()
@@ -409,7 +409,8 @@ class WriteBuffer:
     def _make_room(self, meter: Meter, unread: WriteOnlyBuffer, size: int, metered: int) -> bool:
         """Count writes that are about to be added, or return False if there is no room for them."""
         overflow = self.overflow
-        if self.bytes + size > self.bytes_max and not unread.is_in_file:
+        memory_bytes_max = self.bytes_max if overflow is None else max(self.bytes_max, overflow.memory_bytes_max)
+        if self.bytes + size > memory_bytes_max and not unread.is_in_file:
             if overflow is None or not overflow.is_open:
                 return False
             overflow.require_room(self.bytes)

@@ -1,13 +1,17 @@
 """The write buffer of a large transaction: the first part in memory, the rest spilled to a private RocksDB database.
 
     Transaction ──writes[key]──▶ in memory? ──yes─▶ dict
-                                     └─ no ──▶ files       key ──▶ kind, number, value      0xff + group ──▶ keys
+                                     └─ no ──▶ RocksDB: key ──▶ kind, number, and the value or its place in the log
+                                               log:     long values, and the same records by number, a group at a time
 
-A transaction keeps its writes in a dict until they reach `memory_bytes_max`. `SpilledWrites` then replaces the dict,
+A transaction keeps its writes in a dict until they reach a limit of `Overflow`. `SpilledWrites` then replaces the dict,
 and new keys go to disk. Spilled keys get sequence numbers, because an event lists its writes in their original order.
 The numbers also suffice to roll back new keys and to hide them from a statement that started earlier
 (`frontend.transaction.visibility`). New keys reach RocksDB a group at a time, sorted, because an UPDATE adds them one
 by one, and a write batch costs several times as much as a key.
+
+The log is a file that only grows. It keeps long values out of RocksDB, which would copy them in every flush and
+compaction. It also lets COMMIT read the writes in order, without a lookup for each, unless some have changed since.
 
 A forked worker may read the files but not modify them, so it keeps all its writes in memory (`become_worker`). The
 process is never forked while code of this module is running (`frontend.offload.interruptible.PREEMPTIBLE`): a write
@@ -21,9 +25,12 @@ import os
 import shutil
 import struct
 import weakref
+from array import array
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator, KeysView, Mapping, MutableMapping
 from functools import cache
-from itertools import count
+from itertools import count, filterfalse
+from operator import itemgetter
 from pathlib import Path
 from tempfile import TemporaryFile
 from threading import Thread
@@ -47,19 +54,33 @@ Write = tuple[bytes, int]
 ROLLED_BACK = -1
 """Stands in for the WriteKind in a forked worker to mark a write that was rolled back."""
 
-_ORDER = b"\xff"
-"""Prefix of the records that list the keys of each `GROUP_KEYS` sequence numbers. No storage key starts with it."""
+_AFTER_KEYS = b"\xff"
+"""No storage key starts with it."""
 
 _END = b"\xff" * 10
 """A sentinel key that sorts after all others, so that a scan can distinguish its end from a read error."""
 
 _HEAD = struct.Struct(">BQ")
 _NUMBER = struct.Struct(">Q")
+_LOCATION = struct.Struct(">QI")  # the offset and length of a value in the log
+_IN_LOG = 0x80
+"""Added to the kind of a record that has a `_LOCATION` instead of its value."""
+
+LOGGED_BYTES_MIN = 512
 GROUP_KEYS = 128
 _BUFFER_BYTES_MIN, _BUFFER_BYTES_MAX = 4 << 20, 32 << 20  # of each memtable, and of the block cache
 _BLOCK_BYTES = 4 << 10
 _CHECK_BYTES = 256 << 10  # spilled between two checks of the free disk space
+_BYTES_PER_WRITE = 128  # of `memory_bytes_max`, for each write that may stay in memory
+_WRITE_BYTES_MIN = 8  # a key prefix and a smallint
 _NEVER = 1 << 30
+
+_Record = tuple[bytes, bytes]
+"""(key, `_HEAD` followed by a value or its `_LOCATION`)"""
+
+_KEY = itemgetter(0)
+_encode_group = msgspec.msgpack.Encoder().encode
+_decode_group = msgspec.msgpack.Decoder(list[_Record]).decode
 
 _process_id = cache(os.getpid)  # Every spilled write asks for it.
 os.register_at_fork(after_in_child=_process_id.cache_clear)
@@ -73,12 +94,17 @@ class Overflow:
         bytes_max: Limit on the total size of one transaction's keys and values.
         memory_bytes_max: How many of those bytes stay in memory.
         free_bytes_min: The disk space that spilling must leave free.
+
+    Attributes:
+        writes_max: How many writes stay in memory. Python needs about 200 bytes for each besides its key and value, so
+            a DELETE would otherwise take twenty times `memory_bytes_max`.
     """
 
     def __init__(self, directory: Path, bytes_max: int, memory_bytes_max: int, free_bytes_min: int = 0) -> None:
         self.free_bytes_min = free_bytes_min
         self.quota_free_bytes_min = 0  # the same according to a quota, which changes while the node runs
         self.memory_bytes_max = min(memory_bytes_max, bytes_max)
+        self.writes_max = self.memory_bytes_max // _BYTES_PER_WRITE
         self.bytes_max = bytes_max
         self._directory = directory
         self._numbers = count(1)
@@ -90,6 +116,13 @@ class Overflow:
     def is_open(self) -> bool:
         """Check whether this process can spill. A forked worker cannot: it lacks RocksDB's background threads."""
         return _process_id() == self._process
+
+    def next_check_bytes(self, size_bytes: int = 0, writes_count: int = 0) -> int:
+        """Return the size up to which a write buffer of this size and length is sure to stay within both limits.
+
+        A write buffer compares only its size on each write, which keeps the count off the hot path.
+        """
+        return min(self.memory_bytes_max, size_bytes + (self.writes_max - writes_count) * _WRITE_BYTES_MIN)
 
     def require_room(self, size_bytes: int = 0) -> None:
         """Raise OSError if spilling this much more would leave less than `free_bytes_min`."""
@@ -162,19 +195,23 @@ class SpilledWrites(MutableMapping[bytes, Write]):
         unlogged: Any = WriteOptions()
         unlogged.disable_wal = True
         self._database.set_write_options(unlogged)
+        self._log = TemporaryFile(dir=path, buffering=0)  # noqa: SIM115 - `_close` closes it
+        self._log_bytes = 0
+        self._groups = array("Q")  # the offset and the length in the log of each complete group
+        self._is_changed = False  # whether a key on disk has been replaced or removed, which its group does not show
         self.memory = memory
         self.replaced_bytes = 0
         self.require_room: Callable[[], None] = lambda: None
         self._unchecked_bytes = 0
         self._count = 0  # number of keys on disk
-        self._value_bytes_max = 1  # of the longest value that was written to disk
+        self._value_bytes_max = LOGGED_BYTES_MIN  # of the longest value that was written to disk
         self.next_number = 0
-        self._group: list[bytes] = []  # the keys of the latest sequence numbers, which have no record yet
+        self._group: list[_Record] = []  # of the latest sequence numbers, which are not in the log yet
         self._pending: dict[bytes, bytes] = {}  # new keys that count as being on disk, but that RocksDB lacks so far
         self._last: dict[bytes, bytes] = {}  # the greatest key on disk, by table or index prefix
         self._is_worker = False
         self._write(self._batch({_END: b""}))
-        self._finalizer = weakref.finalize(self, _remove, self._database, path, os.getpid())
+        self._finalizer = weakref.finalize(self, _remove, self._database, self._log, path, os.getpid())
         self._finalizer.atexit = False  # the next startup deletes leftover files
 
     # ── mapping interface ──────────────────────────────────────────────────────────────────────────────────────────
@@ -185,7 +222,7 @@ class SpilledWrites(MutableMapping[bytes, Write]):
         if found is not None:
             return default if found[1] == ROLLED_BACK else found
         stored = self._stored(key)
-        return default if stored is None else (stored[_HEAD.size :], stored[0])
+        return default if stored is None else self._write_of(stored)
 
     def get_older(self, key: bytes, number: int) -> Write | None:
         """Return the write for `key` as (value, write kind), or None if the transaction has not written the key.
@@ -197,7 +234,27 @@ class SpilledWrites(MutableMapping[bytes, Write]):
             found: Write | None = self.get(key)
             return found
         stored = self._stored(key)
-        return None if stored is None or _HEAD.unpack_from(stored)[1] >= number else (stored[_HEAD.size :], stored[0])
+        return None if stored is None or _HEAD.unpack_from(stored)[1] >= number else self._write_of(stored)
+
+    def _write_of(self, stored: bytes) -> Write:
+        """Return the write that a record describes. Raises OSError."""
+        if stored[0] < _IN_LOG:
+            return stored[_HEAD.size :], stored[0]
+        return self._read_log(*_LOCATION.unpack_from(stored, _HEAD.size)), stored[0] - _IN_LOG
+
+    def _read_log(self, offset: int, length: int) -> bytes:
+        data = os.pread(self._log.fileno(), length, offset)
+        if len(data) < length:
+            raise unreadable()
+        return data
+
+    def _append_log(self, data: bytes) -> None:
+        """Write `data` at the offset `_log_bytes`. Raises OSError, and the next call then overwrites what is left."""
+        rest, end = memoryview(data), self._log_bytes
+        while rest:
+            written = os.pwrite(self._log.fileno(), rest, end)
+            rest, end = rest[written:], end + written
+        self._log_bytes = end
 
     def may_have_spilled(self, prefix: bytes) -> bool:
         """Check whether keys of the table or index with this key prefix have ever been written to disk."""
@@ -228,6 +285,8 @@ class SpilledWrites(MutableMapping[bytes, Write]):
             if stored is None:
                 self.add({key: write})
             else:
+                # The value stays out of the log, because ROLLBACK TO must work on a full disk.
+                self._is_changed = True
                 batch = self._batch({})
                 batch.put(key, _HEAD.pack(write[1], _HEAD.unpack_from(stored)[1]) + write[0])
                 self._value_bytes_max = max(self._value_bytes_max, len(write[0]))
@@ -239,6 +298,7 @@ class SpilledWrites(MutableMapping[bytes, Write]):
         if self._is_worker:
             self.memory[key] = (b"", ROLLED_BACK)
         elif self.memory.pop(key, None) is None:
+            self._is_changed = True
             batch = self._batch({})
             batch.delete(key)
             self._write(batch)
@@ -255,18 +315,26 @@ class SpilledWrites(MutableMapping[bytes, Write]):
         """Return an iterator over all writes, in the order in which their keys were first written."""
         return self._pairs()
 
-    def _numbered(self, numbers: range) -> Iterator[tuple[int, list[bytes]]]:
-        """Yield (first sequence number, keys) in steps whose values may be read from disk in one call."""
+    def has_any(self, keys: Iterable[bytes]) -> bool:
+        """Check whether any of the keys is in the buffer, with one call of RocksDB. Raises OSError."""
+        asked, memory, last = [*keys], self.memory, self._last
+        if any(map(self.__contains__, filter(memory.__contains__, asked))):
+            return True
+        on_disk = [key for key in filterfalse(memory.__contains__, asked) if key <= last.get(key[:_PLACE], b"")]
+        return bool(on_disk) and any(self._read(on_disk))
+
+    def _numbered(self, numbers: range) -> Iterator[tuple[int, list[_Record]]]:
+        """Yield (first sequence number, records as first written) in steps whose values fit into memory."""
         step = steps.BYTES_MAX // self._value_bytes_max + 1
         number = numbers.start
         while number < numbers.stop:
             group, start = divmod(number, GROUP_KEYS)
-            keys = self._group
+            records = self._group
             if group < self.next_number // GROUP_KEYS:
-                keys = msgspec.msgpack.decode(self._read([_ORDER + _NUMBER.pack(group)])[0])
-            keys = keys[start : start + min(step, numbers.stop - number)]
-            yield number, keys
-            number += len(keys)
+                records = _decode_group(self._read_log(*self._groups[2 * group : 2 * group + 2]))
+            records = records[start : start + min(step, numbers.stop - number)]
+            yield number, records
+            number += len(records)
 
     def _read(self, keys: list[bytes]) -> Any:
         try:
@@ -276,52 +344,78 @@ class SpilledWrites(MutableMapping[bytes, Write]):
 
     def _pairs(self) -> Iterator[tuple[bytes, Write]]:
         yield from self.memory.items()
-        head, size = _HEAD.unpack_from, _HEAD.size
-        for first, keys in self._numbered(range(self.next_number)):
+        write_of = self._write_of
+        for first, records in self._numbered(range(self.next_number)):
+            if not self._is_changed:
+                yield from [(key, write_of(stored)) for key, stored in records]
+                continue
+            keys = [*map(_KEY, records)]
             for number, key, stored in zip(count(first), keys, self._read(keys)):
                 # A key that was rolled back and written again is yielded at its later sequence number.
-                if stored is not None and head(stored)[1] == number:
-                    yield key, (stored[size:], stored[0])
+                if stored is not None and _HEAD.unpack_from(stored)[1] == number:
+                    yield key, write_of(stored)
 
     # ── batch operations ───────────────────────────────────────────────────────────────────────────────────────────
 
     def add(self, entries: Mapping[bytes, Write]) -> range:
         """Spill writes of keys not yet in the buffer, and return their sequence numbers. Raises OSError."""
         assert not self._is_worker, "a forked worker must not write to the spill files"
-        added, last = {}, self._last
+        added, last, head = {}, self._last, _HEAD.pack
+        logged: list[bytes] = []
+        offset = self._log_bytes
         number = first = self.next_number
         for key, (value, kind) in entries.items():
-            added[key] = _HEAD.pack(kind, number) + value
-            self._unchecked_bytes += len(key) + len(value)
-            if len(value) > self._value_bytes_max:
-                self._value_bytes_max = len(value)
+            length = len(value)
+            if length < LOGGED_BYTES_MIN:
+                added[key] = head(kind, number) + value
+            else:
+                added[key] = head(kind + _IN_LOG, number) + _LOCATION.pack(offset, length)
+                logged.append(value)
+                offset += length
+                self._value_bytes_max = max(self._value_bytes_max, length)
+            self._unchecked_bytes += len(key) + length
             number += 1
             place = key[:_PLACE]
             if key > last.get(place, b""):
                 last[place] = key
-        if len(self._group) + len(entries) < GROUP_KEYS and self._unchecked_bytes <= _CHECK_BYTES:
+
+        if self._unchecked_bytes > _CHECK_BYTES:
+            self._unchecked_bytes = 0
+            self.require_room()
+        if logged:
+            self._append_log(b"".join(logged))
+        if len(self._group) + len(added) < GROUP_KEYS:
             self._pending |= added
-            self._group += entries
+            self._group += added.items()
         else:
-            if self._unchecked_bytes > _CHECK_BYTES:
-                self._unchecked_bytes = 0
-                self.require_room()
-            ungrouped = [*self._group, *entries]
-            for group in range(first // GROUP_KEYS, number // GROUP_KEYS):
-                added[_ORDER + _NUMBER.pack(group)] = msgspec.msgpack.encode(ungrouped[:GROUP_KEYS])
-                del ungrouped[:GROUP_KEYS]
-            self._write(self._batch(added))
-            self._group = ungrouped
+            self._end_groups(added)
         self.next_number = number
         self._count += number - first
         return range(first, number)
+
+    def _end_groups(self, added: dict[bytes, bytes]) -> None:
+        """Write the groups that `added` completes to the log, and all pending records to RocksDB. Raises OSError."""
+        records = [*self._group, *added.items()]
+        end = len(records) - len(records) % GROUP_KEYS
+        locations: list[int] = []
+        for start in range(0, end, GROUP_KEYS):
+            packed = _encode_group(records[start : start + GROUP_KEYS])
+            locations += self._log_bytes, len(packed)
+            self._append_log(packed)
+        self._write(self._batch(added))
+
+        # Nothing can fail from here on, so a failed call has added no key.
+        self._groups.extend(locations)
+        self._group = records[end:]
 
     def roll_back(self, numbers: range) -> None:
         """Roll back the keys that were added with these sequence numbers.
 
         All later changes to those keys must already be rolled back, which may have given them other sequence numbers.
         """
-        for _, keys in self._numbered(numbers):
+        self._is_changed = True
+        for _, records in self._numbered(numbers):
+            keys = [*map(_KEY, records)]
             if self._is_worker:
                 self.memory.update(dict.fromkeys(keys, (b"", ROLLED_BACK)))
                 continue
@@ -339,11 +433,11 @@ class SpilledWrites(MutableMapping[bytes, Write]):
         """
         found = {key: write for key, write in self.memory.items() if key >= low}
         size = sum([len(key) + len(value) for key, (value, _) in found.items()])
-        for key, stored in heapq.merge(self._database.items(from_key=low), self._pending_between(low, _ORDER)):
-            if key >= _ORDER or size > bytes_max:
+        for key, stored in heapq.merge(self._database.items(from_key=low), self._pending_between(low, _AFTER_KEYS)):
+            if key >= _AFTER_KEYS or size > bytes_max:
                 break
-            found[key] = (stored[_HEAD.size :], stored[0])
-            size += len(key) + len(stored)
+            found[key] = self._write_of(stored)
+            size += len(key) + len(found[key][0])
         for key in found:
             del self[key]
         return found, size
@@ -351,8 +445,8 @@ class SpilledWrites(MutableMapping[bytes, Write]):
     def _batch(self, added: dict[bytes, bytes]) -> Any:
         """Begin a batch for `_write`, with the pending keys and the `added` ones."""
         batch, stored = WriteBatch(raw_mode=True), self._pending | added
-        for key in sorted(stored):
-            batch.put(key, stored[key])
+        keys = sorted(stored)
+        deque(map(batch.put, keys, map(stored.__getitem__, keys), strict=False), 0)
         return batch
 
     def _write(self, batch: Any) -> None:
@@ -376,8 +470,8 @@ class SpilledWrites(MutableMapping[bytes, Write]):
             written: Returns the write of a key that the reader sees, or None. A forked worker cannot remove keys from
                 the disk, so this decides about those that it has changed.
         """
-        pending = self._pending_between(low, high or _ORDER)
-        on_disk = _Range(self._database, pending, low, high or _ORDER, number, self.memory, written, reverse=reverse)
+        pending = self._pending_between(low, high or _AFTER_KEYS)
+        on_disk = _Range(self, pending, low, high or _AFTER_KEYS, number, written, reverse=reverse)
         return MergedScan(stored, on_disk, reverse=reverse)
 
     # ── forked workers and cleanup ─────────────────────────────────────────────────────────────────────────────────
@@ -410,7 +504,7 @@ class _Keys(KeysView[bytes]):
         self._writes = writes
 
     def isdisjoint(self, other: Iterable[Any]) -> bool:
-        return not any(map(self._writes.__contains__, other))
+        return not self._writes.has_any(other)
 
 
 class _Range:
@@ -418,22 +512,22 @@ class _Range:
 
     def __init__(
         self,
-        database: Any,
+        writes: SpilledWrites,
         pending: list[tuple[bytes, bytes]],
         low: bytes,
         high: bytes,
         number: int,
-        memory: Mapping[bytes, Write],
         written: Callable[[bytes], object],
         *,
         reverse: bool,
     ) -> None:
         ITERATOR_OWNERS.add(self)
-        self._memory = memory
+        self._memory = writes.memory
+        self._write_of = writes._write_of
         self._written = written
         self._number = _NUMBER.pack(number)
         self._high = high  # the iterator borrows it
-        self._iterator = iterator_below(database, high)
+        self._iterator = iterator_below(writes._database, high)
         self._items = pairs_from(self._iterator, low, reverse=reverse)
         if pending:
             self._items = iter(heapq.merge(self._items, reversed(pending) if reverse else pending, reverse=reverse))
@@ -444,7 +538,8 @@ class _Range:
         size = 0
         for read, (key, value) in enumerate(self._items, 1):
             if value[1 : _HEAD.size] < self._number and (key not in self._memory or self._written(key) is not None):
-                found.append((key, value[_HEAD.size :]))
+                value = self._write_of(value)[0]
+                found.append((key, value))
             size += len(value)
             if read >= limit or size > limit * BYTES_PER_BATCH_ROW:
                 break
@@ -470,13 +565,14 @@ def unreadable() -> OSError:
     return OSError("could not read the transaction's spilled writes from disk")
 
 
-def _remove(database: Any, path: Path, process: int) -> None:
+def _remove(database: Any, log: IO[bytes], path: Path, process: int) -> None:
     """Delete the spill files of a finished transaction. Does nothing in a forked worker."""
     if os.getpid() == process:
         # RocksDB flushes its memtables on close, which would block
-        Thread(target=_close, args=(database, path)).start()
+        Thread(target=_close, args=(database, log, path)).start()
 
 
-def _close(database: Any, path: Path) -> None:
+def _close(database: Any, log: IO[bytes], path: Path) -> None:
+    log.close()
     database.close()
     shutil.rmtree(path, ignore_errors=True)

@@ -91,11 +91,10 @@ def next_versions(
         if done >= keys_max:
             break
         suffix = inverted(superseded_at(stored))
-        for key in decode_keys(value):
-            done += 1
-            if belongs_in_history(key):
-                superseding.append(key + suffix)
-                records.append(stored)
+        queued = decode_keys(value)
+        done += len(queued)
+        superseding += [key + suffix for key in queued if key >= _FIRST_USER_KEY]  # `belongs_in_history`, inlined
+        records += [stored] * (len(superseding) - len(records))
         record = stored
     found, count = _find_superseded(database, sorted(superseding))
     if count < len(superseding):  # key order is faster, but only the queue's order allows stopping early

@@ -61,7 +61,7 @@ from storage.encoding.versions import (
 from storage.mvcc.deleted_ranges import DeletedRange, DeletedRanges
 from storage.mvcc.logical_sizes import Sizes, bytes_of, total_of
 from storage.mvcc.row_counts import tally_of_kinds
-from storage.mvcc.scans import PinnedDatabase, StagedLayer
+from storage.mvcc.scans import KeyFilter, PinnedDatabase, StagedLayer
 from storage.mvcc.sorted_loads import SortedLoader, delete_unfinished, split_runs
 from storage.mvcc.store import VersionedStore
 from storage.mvcc.value_store import ValueWriter, needs_writer
@@ -94,6 +94,9 @@ LARGE_LAYER_BYTES = 1 << 20
 _LOADS_MAX = 16
 """A run continues a load only if it is at least one part in this many of its batch, which bounds the open files."""
 
+_FILTERS_MAX = 4
+"""Number of uncommitted transactions beyond which a new layer gets no `KeyFilter`, which takes 1 MB."""
+
 _KEY = itemgetter(0)
 _KIND_BYTES = tuple(bytes([kind]) for kind in range(WriteKind.PIECE))
 _MOVED_PART = 1 << 32
@@ -109,7 +112,10 @@ decode_keys = msgspec.msgpack.Decoder(list[bytes]).decode
 class _Staged:
     """The staged writes of one uncommitted transaction."""
 
-    __slots__ = ("catalog", "is_in_place", "joiner", "layer_bytes", "loaders", "loading", "prefix", "sizes", "tally")
+    __slots__ = (
+        "catalog", "is_in_place", "joiner", "key_filter", "layer_bytes", "loaders", "loading", "prefix", "sizes",
+        "tally",
+    )  # fmt: skip
 
     def __init__(self, number: int) -> None:
         self.prefix = _prefix(number)
@@ -119,6 +125,7 @@ class _Staged:
         self.sizes: defaultdict[bytes, int] = defaultdict(int)  # see storage.mvcc.logical_sizes
         self.is_in_place: dict[bytes, bool] = {}  # by table or index prefix: whether the transaction loads it directly
         self.layer_bytes = 0
+        self.key_filter: KeyFilter | None = None
         self.loaders: dict[bytes, SortedLoader] = {}  # by table or index prefix
         self.loading: set[bytes] = set()  # the prefixes in the latest batch; only their loaders may have pending keys
 
@@ -224,6 +231,10 @@ class StagedWrites:
                         batch.delete(key)
                 write_batch(self._database, batch)
         else:
+            if not staged.layer_bytes and ENABLED.bloom_filters and len(self._staged) <= _FILTERS_MAX:
+                staged.key_filter = KeyFilter()
+            if staged.key_filter is not None:
+                staged.key_filter.add(written)
             stored = [prefix + key for key in written]
             marked = [*map(add, values, [_KIND_BYTES[kind] for kind in kinds], strict=False)]
             size = loader.add(stored, marked, may_load=may_load) - (len(prefix) + 1) * len(stored)
@@ -364,7 +375,8 @@ class StagedWrites:
             records.append((PUBLISHED_PREFIX + commit_ts, prefix))
         write_batch(self._database, batch)
         if staged.layer_bytes:
-            self.store.layers = (StagedLayer(self._database, prefix, event.commit_ts), *self.store.layers)
+            layer = StagedLayer(self._database, prefix, event.commit_ts, staged.key_filter)
+            self.store.layers = (layer, *self.store.layers)
         self.store.first_live_keys.clear()
         self.store.cache.clear()
         self.store.release()

@@ -226,3 +226,22 @@ def test_compaction_removes_deleted_keys_but_rewrites_no_file_twice(view: Storag
     files = compacted()
     assert not any(files.values())
     assert compacted() == files
+
+
+@pytest.mark.parametrize("has_filters", [True, False])
+def test_missing_keys_are_seldom_sought_among_staged_rows(
+    view: StorageView, monkeypatch: pytest.MonkeyPatch, has_filters: bool
+) -> None:
+    monkeypatch.setattr(view.layers, "_is_known", lambda prefix: True)
+    monkeypatch.setattr(ENABLED, "bloom_filters", has_filters)
+    for start in (0, RUN):
+        view.stage(1, [(key(number), b"row", int(WriteKind.INSERT)) for number in range(start, start + RUN, 2)])
+    view.publish(event(1, [], part=1))
+    assert view.store.layers
+
+    def read(start: int) -> set[bytes | None]:
+        return {view.store.get(key(number), view.snapshot) for number in range(start, 2 * RUN, 2)}
+
+    assert read(0) == {b"row"}
+    seeks_in_layer = work_of(view, "number.db.seek", lambda: read(1), {None}) - RUN
+    assert seeks_in_layer < RUN // 20 if has_filters else seeks_in_layer == RUN

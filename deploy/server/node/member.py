@@ -36,7 +36,7 @@ from deploy.server.monitoring.diagnostics import DISK_SPACE, UNLIMITED_JOURNAL, 
 from deploy.server.monitoring.status import NodeStatus, utc_text
 from deploy.server.node.context import HOUR_US, naming
 from deploy.server.node.journal_part import CLUSTER_STATUS, JournalPart
-from deploy.server.node.memory import window_keys_max
+from deploy.server.node.memory import window_keys_max, write_buffer_bytes
 from deploy.server.node.strong_reads import ReplicaReads
 from frontend.stream.retention import SlotRetention, member_slots
 from journal.callbacks import result_of
@@ -53,7 +53,7 @@ from storage.encoding.bounds import ALL_KEYS, SYSTEM_KEYS, Bounds
 from storage.ranges.range_map import RangeMap
 from storage.ranges.read_requests import OVERVIEW
 from storage.ranges.reports import Overview
-from storage.view import WRITE_BUFFER_BYTES, Frontier, StorageView
+from storage.view import Frontier, StorageView
 
 if TYPE_CHECKING:
     from deploy.server.node.archive_reader import ArchiveReader
@@ -100,11 +100,12 @@ class Member(JournalPart):
         install_received_base(context.environment.disk, context.directory, has_tables=config.node.has_all_tables)
         following: ViewConsumer | None = None
         if not config.node.is_witness:
+            memtable_bytes = write_buffer_bytes(config.limits)
             following = ViewConsumer(
                 context.directory,
                 config.limits.cache_bytes,
                 has_tables=config.node.has_all_tables,
-                write_buffer_bytes=context.disk.fitted(4 * WRITE_BUFFER_BYTES) // 4,  # a compaction rewrites many
+                write_buffer_bytes=context.disk.fitted(4 * memtable_bytes) // 4,  # a compaction rewrites many
             )
             closing.callback(following.close)
         replica = self.replica = Replica(

@@ -27,6 +27,7 @@ from journal.system import (
     own_memory_gauge,
     private_bytes,
 )
+from storage.view import WRITE_BUFFER_BYTES
 
 logger = logging.getLogger(__name__)
 
@@ -36,6 +37,7 @@ PLAN_SHARE = 32
 ANALYTICS_SHARE = 4
 VECTOR_INDEX_SHARE = 4
 VALUE_SHARE = 16
+WRITE_BUFFER_SHARE = 32
 HOST_SHARE = 0.8
 MEMORY_BYTES_MIN = 256 << 20
 CALM_SECONDS, TENSE_SECONDS = 1.0, 0.1
@@ -45,6 +47,12 @@ RELIEF_SECONDS = 0.5
 COLLECTION_SECONDS_MIN, TRIM_SECONDS_MIN = 60.0, 10.0
 COLLECTION_PAUSE_FACTOR = 1000
 """The time between two routine garbage collections or trims, as a multiple of the CPU time that the last one took."""
+SCARCE_SHARE, SCARCE_TRIM_FACTOR = 0.7, 20
+"""Above this share of the limit, trims are this many times as frequent.
+
+A forked worker is charged for every page that it changes. Once it runs, the node cannot make room for it, because the
+worker keeps the pages that the node returns.
+"""
 REPORTED_SECONDS = 600.0
 
 Relieve = Callable[[int, dict[int, int]], int]
@@ -54,6 +62,11 @@ Relieve = Callable[[int, dict[int, int]], int]
 def window_keys_max(limits: LimitSettings) -> int:
     """Return how many keys of the conflict window may stay in memory. The number shrinks below 2 GiB."""
     return min(KEYS_MAX_DEFAULT * limits.memory_bytes // (2 << 30), KEYS_MAX_DEFAULT) or KEYS_MAX_DEFAULT
+
+
+def write_buffer_bytes(limits: LimitSettings) -> int:
+    """Return the size of a member's memtable, which shrinks below 512 MiB. A bulk load fills three at a time."""
+    return min(limits.memory_bytes // WRITE_BUFFER_SHARE, WRITE_BUFFER_BYTES) or WRITE_BUFFER_BYTES
 
 
 def with_memory_shares(limits: LimitSettings, processes: int = 1) -> LimitSettings:
@@ -106,7 +119,7 @@ class MemoryGuard:
         self._own_bytes = own_memory_gauge()
         self._tolerated_bytes = limit_bytes
         self._exceeded_at = self._collected_at = -REPORTED_SECONDS
-        self._collection_seconds = self._trim_due = 0.0
+        self._collection_seconds = self._trimmed_at = self._trim_pause_seconds = 0.0
         limit_malloc_arenas()
 
     def used_bytes(self) -> int:
@@ -144,9 +157,13 @@ class MemoryGuard:
             pause_seconds = max(COLLECTION_SECONDS_MIN, COLLECTION_PAUSE_FACTOR * self._collection_seconds)
             if gc.get_count()[2] and not workers and time.monotonic() - self._collected_at > pause_seconds:
                 self._collect()
-            elif time.monotonic() > self._trim_due:
+            elif self._is_trim_due(estimate_bytes):
                 self._trim()
             await asyncio.sleep(TENSE_SECONDS if workers or 2 * estimate_bytes > self.limit_bytes else CALM_SECONDS)
+
+    def _is_trim_due(self, used_bytes: int) -> bool:
+        factor = SCARCE_TRIM_FACTOR if used_bytes > SCARCE_SHARE * self.limit_bytes else 1
+        return (time.monotonic() - self._trimmed_at) * factor > self._trim_pause_seconds
 
     def _with_margin(self, used_bytes: int) -> int:
         return self.limit_bytes if used_bytes <= self.limit_bytes else used_bytes + self.limit_bytes // 10
@@ -183,6 +200,5 @@ class MemoryGuard:
         began = time.thread_time()
         if malloc_trim is not None:
             malloc_trim(0)
-        self._trim_due = time.monotonic() + max(
-            TRIM_SECONDS_MIN, COLLECTION_PAUSE_FACTOR * (time.thread_time() - began)
-        )
+        self._trimmed_at = time.monotonic()
+        self._trim_pause_seconds = max(TRIM_SECONDS_MIN, COLLECTION_PAUSE_FACTOR * (time.thread_time() - began))

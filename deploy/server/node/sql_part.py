@@ -231,7 +231,7 @@ class SqlPart(ABC):
                 directory / COLUMNS_NAME, backend.view, backend.stream.log, lambda: disk.room_bytes
             )
         options = NodeOptions(
-            transaction_bytes_max=overflow.memory_bytes_max,
+            transaction_bytes_max=overflow.next_check_bytes(),
             overflow=overflow,
             temporary_bytes_max=limits.temporary_bytes_max,
             plan_bytes_max=min(PLAN_BYTES_MAX, limits.memory_bytes // PLAN_SHARE),

@@ -308,6 +308,7 @@ def _copy_in(client: Client, node: ast.Copy) -> Generator[Signal, None, int]:
                 yield from inserter.insert(rows[start : start + (1 if has_large else ROWS_PER_YIELD)], decoder, start)
             yield TICK
         if rows:
+            copy_input.fit_batches(fed_bytes, len(rows))
             fed_bytes = 0
         count += len(rows)
         if recoded is not None and recoded.failure is not None:

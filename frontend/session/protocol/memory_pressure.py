@@ -21,7 +21,8 @@ logger = logging.getLogger(__name__)
 
 VICTIM_BYTES_MIN = 1 << 20
 _SUSPECTED_AFTER_SECONDS = 0.2
-_WRITE_BYTES = 300  # Python's overhead for a buffered write, with its row lock and undo entry
+_WRITE_BYTES = 200  # Python's overhead for a buffered write
+_LOCK_BYTES = 100  # Row locks stay in memory when their writes are spilled.
 
 
 class _Holder(NamedTuple):
@@ -93,6 +94,7 @@ def _held_bytes(client: Client) -> int:
         size += sum(map(size_of, portal.parameters)) + (portal.state.kept_bytes if portal.state is not None else 0)
     size += sum(text_bytes(statement.sql) for statement in client.statements.by_name.values())
     if (transaction := client.block.transaction) is not None:
-        size += min(transaction.buffer.bytes, client.services.options.transaction_bytes_max)
-        size += _WRITE_BYTES * len(in_memory(transaction.buffer.writes))
+        buffer = transaction.buffer
+        size += buffer.bytes if buffer.overflow is None else min(buffer.bytes, buffer.overflow.memory_bytes_max)
+        size += _WRITE_BYTES * len(in_memory(buffer.writes)) + _LOCK_BYTES * len(transaction.locked_keys)
     return size

@@ -73,8 +73,14 @@ def _release_some(row_locks: LockTable, transaction: Transaction) -> None:
     row_locks.release(transaction, max(len(transaction.locked_keys) - LOCKS_PER_ITERATION, 0))
     if transaction.locked_keys:
         asyncio.get_running_loop().call_soon(_release_some, row_locks, transaction)
-    else:
-        row_locks.ended.discard(transaction)
+        return
+    row_locks.ended.discard(transaction)
+
+    # A dict keeps its largest table, which has 50 bytes for each lock, until it is cleared.
+    if len(row_locks.held) <= LOCKS_PER_ITERATION:
+        remaining = [*row_locks.held.items()]
+        row_locks.held.clear()
+        row_locks.held.update(remaining)
 
 
 def free_temporary_rows(tables: Iterable[dict[bytes, Any]]) -> None:

@@ -119,13 +119,18 @@ def test_random_histories(store: VersionedStore, steps: list[tuple[object, ...]]
 
 
 @settings(max_examples=80, deadline=None)
-@given(steps=STEPS, memory_bytes_max=st.integers(0, 100))
+@given(steps=STEPS, memory_bytes_max=st.integers(0, 100), logged_bytes_min=st.sampled_from([1, 512]))
 def test_random_histories_of_large_transactions(
-    store: VersionedStore, directory: Path, steps: list[tuple[object, ...]], memory_bytes_max: int
+    store: VersionedStore,
+    directory: Path,
+    steps: list[tuple[object, ...]],
+    memory_bytes_max: int,
+    logged_bytes_min: int,
 ) -> None:
     transaction, model = large(store, directory, memory_bytes_max), Model()
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("storage.local.write_spill.GROUP_KEYS", 3)
+        patch.setattr("storage.local.write_spill.LOGGED_BYTES_MIN", logged_bytes_min)
         run(transaction, model, steps)
         check_difference(transaction, model)
     if isinstance(transaction.writes, SpilledWrites):
@@ -653,11 +658,43 @@ def test_a_rollback_that_weakens_a_lock_wakes_its_waiter(store: VersionedStore) 
     assert waiter.is_granted
 
 
-def test_many_writes_of_a_forked_worker_start_spilling(
+@pytest.mark.parametrize(("value", "in_memory_count"), [(b"", 100), (bytes(1270), 10)])
+def test_spilling_starts_at_the_limit_of_size_or_of_count(
+    store: VersionedStore, directory: Path, value: bytes, in_memory_count: int
+) -> None:
+    buffer = large(store, directory, 12_800).buffer
+    assert buffer.overflow is not None
+    buffer.bytes_max = buffer.overflow.next_check_bytes()
+    writes = {b"key %06d" % number: (value, UPDATE) for number in range(300)}
+    for key in writes:
+        buffer.put(key, value, UPDATE, len(key) + len(value))
+    assert in_memory_count - 1 <= len(in_memory(buffer.writes)) <= in_memory_count
+    assert [*buffer.writes.items()] == [*writes.items()]
+    buffer.clear()
+
+
+def test_a_failed_write_to_the_spill_log_adds_no_key(
     store: VersionedStore, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("frontend.transaction.write_buffer._IN_MEMORY_MAX", 2)
-    buffer = large(store, directory, 1000).buffer
+    def batch(start: int) -> dict[bytes, tuple[bytes, int]]:
+        return {b"n%04d" % number: (b"%04d" % number * 200, INSERT) for number in range(start, start + 200)}
+
+    transaction = large(store, directory, 0)
+    transaction.put_new(batch(0))
+    for name in ("_append_log", "_write"):
+        with monkeypatch.context() as patch:
+            patch.setattr(SpilledWrites, name, Mock(side_effect=OSError("the disk is full")))
+            with pytest.raises(SqlError, match="the disk is full"):
+                transaction.put_new(batch(200))
+    transaction.put_new(batch(400))
+    assert [*transaction.writes.items()] == [*(batch(0) | batch(400)).items()]
+    assert transaction.writes.keys().isdisjoint(batch(200))
+    assert not transaction.writes.keys().isdisjoint(batch(201))
+    transaction.buffer.clear()
+
+
+def test_many_writes_of_a_forked_worker_start_spilling(store: VersionedStore, directory: Path) -> None:
+    buffer = large(store, directory, 256).buffer
     for number in range(3):
         buffer.take_writes(inserts(range(number, number + 1)), [], [])
         assert isinstance(buffer.writes, SpilledWrites) == (number == 2)

@@ -159,3 +159,14 @@ def test_a_session_whose_portals_hold_parameters_is_ended(server: Server) -> Non
         while True:
             hog.execute("SELECT pg_sleep(0.1)")
     wait_until_within_limit(server)
+
+
+@pytest.mark.release
+def test_many_small_writes_fit_into_the_smallest_limit() -> None:
+    with Server(memory_bytes=str(MEMORY_BYTES_MIN)) as node, node.connect() as connection:
+        connection.execute("CREATE TABLE t (id int PRIMARY KEY, a int, b int)")
+        connection.execute("CREATE INDEX ON t (a); CREATE INDEX ON t (b)")
+        connection.execute("INSERT INTO t SELECT n, n % 1000, n % 7 FROM generate_series(1, 300000) n")
+        assert connection.execute("DELETE FROM t WHERE id > 1").rowcount == 299_999
+        assert connection.execute("SELECT * FROM t").fetchall() == [(1, 1, 1)]
+        assert metric(node, "boreal_memory_victims_total") == 0
