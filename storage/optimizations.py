@@ -162,8 +162,8 @@ class Switches:
             has the same bytes as at the transaction's snapshot.
         batched_reads: read the rows of several index entries in key order with one iterator. No large transaction is
             being applied, and the snapshot is recent. A stateless gateway also computes a batch of rows ahead and
-            fetches what they need in one round trip, unless a volatile function could show the changed order. Its scans
-            read ahead in several ranges, at one snapshot.
+            fetches what they need in one round trip, unless a volatile function could show the changed order. That
+            includes all checks of a single-row INSERT. Its scans read ahead in several ranges, at one snapshot.
         storage_pushdown: storage nodes filter the rows of a stateless gateway's scan, and merge them into partial
             aggregates or keep the first of an order. The transaction has not written the scanned range, and no volatile
             function or routine would miss a row; the gateway tests the filter again.

@@ -4,6 +4,7 @@
     applied events ──observer───────▶ ├─ a table's backlog ──▶ socket ──▶ DuckDB process
     staged rows of a large event ───▶ ┘        a query is sent after the backlogs of its tables
 
+A gateway is not sent all values of events, so it fetches the others, and loads its tables again after a large event.
 A query without an answer continues in the row engine. `CacheProcess` starts and stops the process.
 """
 
@@ -27,12 +28,14 @@ from frontend.offload.cache_process import RESTART_SECONDS, CacheProcess
 from frontend.offload.child_process import ChildProcess
 from frontend.offload.tasks import until_done
 from journal.errors import CorruptData
+from journal.remote.shares import WITHHELD
+from storage import waiting
 from storage.catalog.objects import Table
 from storage.encoding import keys
 from storage.encoding.large_values import MARK
 from storage.mvcc.scans import LayerScan
 from storage.mvcc.value_store import WholeRows
-from storage.waiting import ReadFailed
+from storage.ranges.remote_store import RemoteStore
 
 if TYPE_CHECKING:
     from frontend.columnar.files import ColumnFiles, SavedColumns
@@ -127,8 +130,8 @@ class ColumnStore(CacheProcess[messages.Request, messages.Reply]):
         oldest_snapshot: Returns the oldest snapshot that a session may still read.
 
     Attributes:
-        files: Where columns are saved. A node without it has no columns. That includes every stateless gateway, which
-            is not sent the rows of events.
+        files: Where columns are saved. A node without it has no columns. A gateway saves none, because it has no
+            journal to bring them up to date.
         outcomes: The number of queries that DuckDB has "answered", and that were "refused", for metrics.
     """
 
@@ -137,7 +140,9 @@ class ColumnStore(CacheProcess[messages.Request, messages.Reply]):
     def __init__(
         self, view: StorageView, bytes_max: int, oldest_snapshot: Callable[[], int], files: ColumnFiles | None
     ) -> None:
-        super().__init__(view)
+        # The storage view of a gateway has no tables, so it does not show their writes to its observers.
+        self._remote = view.store if isinstance(view.store, RemoteStore) else None
+        super().__init__(self._remote or view)
         self.outcomes: Counter[str] = Counter()
         self.files = files
         self._view = view
@@ -244,6 +249,7 @@ class ColumnStore(CacheProcess[messages.Request, messages.Reply]):
                 self._columns_for(use)
 
     def _provide(self, question: Question) -> list[_Columns | None]:
+        self._drop_outdated()
         is_allowed = question.is_forced or self.price_seconds(question.scans) < math.inf
         tables = [self._columns_for(use) if is_allowed else None for use in _merged(question.scans)]
         for table in filter(None, tables):
@@ -294,7 +300,10 @@ class ColumnStore(CacheProcess[messages.Request, messages.Reply]):
             formats = saved.formats
         self._credits.pop(use.storage, None)
         table = self._tables[low] = _Columns(use._replace(formats=formats), next(self._numbers), view.snapshot)
-        scan = view.store.dedicated_scan(low, keys.successor(low), table.since, places=table.use.places)
+        if self._remote is not None:
+            scan = self._remote.scan(low, keys.successor(low), table.since)
+        else:
+            scan = view.store.dedicated_scan(low, keys.successor(low), table.since, places=table.use.places)
         shortcut = None if saved is None else (saved, view.frontier)
         table.backlog.append(_Rows(scan, table.since, is_load=True, shortcut=shortcut))
         self._send(messages.Create(use.storage, table.serial, [*formats], table.since))
@@ -310,15 +319,21 @@ class ColumnStore(CacheProcess[messages.Request, messages.Reply]):
             table.backlog.clear()
             self._send(messages.Drop(table.use.storage))
 
-    def _applied(self, events: Sequence[Event]) -> None:
-        """Add the changes of applied events to the backlogs. This is an observer of the storage view."""
-        view, tables = self._view, self._tables
-        if view.catalogs is not self._catalogs:
-            self._catalogs = view.catalogs
-            for stale in [table for table in tables.values() if self._formats_for(table.use) is None]:
+    def _drop_outdated(self) -> None:
+        """Drop the tables whose definitions no longer match. A gateway observes an event before its catalog changes."""
+        if self._view.catalogs is not self._catalogs:
+            self._catalogs = self._view.catalogs
+            for stale in [table for table in self._tables.values() if self._formats_for(table.use) is None]:
                 self._drop(stale)
+
+    def _applied(self, events: Sequence[Event]) -> None:
+        """Add the changes of applied events to the backlogs. This observes the feed."""
+        view, tables = self._view, self._tables
+        self._drop_outdated()
         for event in events:
-            if event.more:  # Only a node that is catching up is given parts, and perhaps the same ones again.
+            # A member is given parts only while it is catching up, and perhaps the same ones again. A gateway is not
+            # given their rows.
+            if event.more or (event.part and self._remote is not None):
                 for each in [*tables.values()]:
                     self._drop(each)
             if view.store.layers and view.store.layers[0].commit_ts == event.commit_ts:
@@ -351,12 +366,13 @@ class ColumnStore(CacheProcess[messages.Request, messages.Reply]):
         async with table.sending:
             try:
                 for _ in range(len(table.backlog)):
+                    self._drop_outdated()
                     if not self._is_current(table):
                         return
                     item = table.backlog.popleft()
                     if isinstance(item, list):
                         table.backlog_bytes -= sum(map(version_bytes, item))
-                        await self._send_versions(table, item, is_load=False)
+                        await self._send_changes(table, item)
                     else:
                         if item.shortcut is None or not await self._restore(table, *item.shortcut):
                             await self._send_rows(table, item)
@@ -367,7 +383,7 @@ class ColumnStore(CacheProcess[messages.Request, messages.Reply]):
             except BaseException as error:
                 self._drop(table)
                 # The row engine will find and report damage too, and the next load needs no expired values.
-                if not isinstance(error, CorruptData | ReadFailed):
+                if not isinstance(error, CorruptData | waiting.ReadFailed):
                     raise
 
     async def _restore(self, table: _Columns, saved: SavedColumns, frontier: Frontier) -> bool:
@@ -388,7 +404,7 @@ class ColumnStore(CacheProcess[messages.Request, messages.Reply]):
         versions: list[Version] = []
         size_bytes = 0
         while not rows.scan.done and self._is_current(table):
-            pairs = rows.scan.fetch(FETCH_ROWS)
+            pairs = await waiting.call(rows.scan.fetch, FETCH_ROWS)
             versions += [(rows.commit_ts, key[keys.PREFIX_LENGTH :], value) for key, value in pairs]
             size_bytes += sum([len(value) for _, value in pairs])
             if len(versions) >= MESSAGE_ROWS or size_bytes >= MESSAGE_BYTES or rows.scan.done:
@@ -396,8 +412,22 @@ class ColumnStore(CacheProcess[messages.Request, messages.Reply]):
                 versions, size_bytes = [], 0
             await asyncio.sleep(0)
 
+    async def _send_changes(self, table: _Columns, versions: list[Version]) -> None:
+        """Send the writes of events. A gateway fetches withheld and patched rows, as many at a time as a reply has."""
+        low, remote = keys.prefix(table.use.storage, 0), self._remote
+        while remote is not None and (lacking := [(low + key, at) for at, key, row in versions if _is_partial(row)]):
+            found = await waiting.call(remote.get_at, lacking)
+            known: list[Version] = []
+            for at, key, row in versions:
+                if _is_partial(row) and (low + key, at) not in found:
+                    break
+                known.append((at, key, found[low + key, at] or b"" if _is_partial(row) else row))
+            await self._send_versions(table, known, is_load=False)
+            versions = versions[len(known) :] if self._is_current(table) else []
+        await self._send_versions(table, versions, is_load=False)
+
     async def _send_versions(self, table: _Columns, versions: list[Version], *, is_load: bool) -> None:
-        if not versions or self._process is None:
+        if not versions or not self._is_current(table):
             return
         if not is_load:
             whole, low, places = self._view.store.whole, keys.prefix(table.use.storage, 0), table.use.places
@@ -435,7 +465,7 @@ class ColumnStore(CacheProcess[messages.Request, messages.Reply]):
     def _save_if_stale(self, table: _Columns) -> None:
         files, use = self.files, table.use
         assert files is not None
-        if self._saved_for(use) is not None and files.staleness(use.storage) < 0.5:
+        if self._remote is not None or (self._saved_for(use) is not None and files.staleness(use.storage) < 0.5):
             return
         if (file := files.begin(use.storage, use.formats)) is not None:
             table.saved_at = monotonic()
@@ -518,6 +548,10 @@ class ColumnStore(CacheProcess[messages.Request, messages.Reply]):
 
 def _load_seconds(rows: int, formats: frozenset[ColumnFormat]) -> float:
     return rows * (LOAD_ROW_SECONDS + LOAD_VALUE_SECONDS * len(formats))
+
+
+def _is_partial(row: bytes) -> bool:
+    return row == WITHHELD or row >= MARK
 
 
 def _has_scan(table: _Columns) -> bool:

@@ -1,8 +1,8 @@
 """Storage nodes filter, aggregate and cut a gateway's scans, and lookups share round trips, with unchanged results.
 
-Method: one member, two storage nodes with a few ranges, and three gateways. The second pushes nothing down, and
-the third forks its statements. Results are compared with PostgreSQL's, on values whose order or equality is special.
-Bytes are those that the gateway's process reads, and round trips are its waits.
+Method: one member, two storage nodes with a few ranges, and four gateways. The second pushes nothing down,
+the third forks its statements, and the fourth has columns. Results are compared with PostgreSQL's, on values whose
+order or equality is special. Bytes are those that the gateway's process reads, and round trips are its waits.
 """
 
 from __future__ import annotations
@@ -98,6 +98,7 @@ def cluster() -> Iterator[ScaleOut]:
     cluster.new_gateway(forked_workers_max="0")
     cluster.new_gateway(forked_workers_max="0", optimizations_off="storage_pushdown")
     cluster.new_gateway(slice_ms_max="0")
+    cluster.new_gateway(analytics_bytes_max="0")
     with cluster:
         with cluster.gateways[0].connect() as connection:
             connection.execute(odd_tables())
@@ -441,3 +442,44 @@ def test_explain_counts_round_trips(cluster: ScaleOut) -> None:
         assert [round_trips(gateway, "SELECT v FROM sale WHERE code = 77") for _ in range(2)] == [2, 0]
         assert texts(gateway, "EXPLAIN ANALYZE SELECT 1")[-1] == (b"Storage Round Trips: 0",)
         assert 8 <= round_trips(forking, LOOKUPS[0].format(11)) <= 20
+
+
+def test_the_checks_of_an_insert_share_one_round_trip(gateway: Connection) -> None:
+    gateway.execute("""
+        CREATE TABLE refund (id int PRIMARY KEY, note text UNIQUE, sale int8 REFERENCES sale, item int REFERENCES item);
+        CREATE TABLE remark (id int PRIMARY KEY, code int REFERENCES sale (code));
+    """)
+    for sql in (
+        "INSERT INTO refund VALUES (9, 'a', 17001, 11001)",
+        "INSERT INTO refund VALUES (8, 'b', 17002, NULL) ON CONFLICT (id) DO UPDATE SET note = 'c'",
+        "INSERT INTO remark VALUES (9, 17003)",
+    ):
+        assert round_trips(gateway, sql) == 1, sql
+
+    # The checks keep their order, and a key that no parent can have is only an error of its own check.
+    with pytest.raises(psycopg.errors.UniqueViolation):
+        gateway.execute("INSERT INTO refund VALUES (7, 'a', 1::int8 << 40, 0)")
+    with pytest.raises(psycopg.errors.ForeignKeyViolation, match="refund_sale_fkey"):
+        gateway.execute("INSERT INTO refund VALUES (7, 'd', 1::int8 << 40, 0)")
+    gateway.execute("DROP TABLE refund, remark")
+
+
+def test_columns_follow_the_commits_of_another_gateway(cluster: ScaleOut, gateway: Connection) -> None:
+    """The feed has no long values, and no rows of a large transaction."""
+    rows, query = (
+        "SELECT g, 1, repeat('a', 100) FROM generate_series",
+        "SELECT count(*), sum(n), sum(length(s)) FROM fact",
+    )
+    gateway.execute(f"CREATE TABLE fact (id int, n int, s text); INSERT INTO fact {rows}(1, 900) g")
+    with cluster.gateways[3].connect() as reader:
+        reader.execute("SET boreal.analytics = always")
+        for change, expected in (
+            ("SELECT", (900, 900, 90_000)),
+            ("UPDATE fact SET n = 2, s = repeat('b', 50) WHERE id <= 10", (900, 910, 89_500)),
+            ("UPDATE fact SET s = repeat('c', 100050) WHERE id = 1", (900, 910, 189_500)),
+            ("UPDATE fact SET n = 12 WHERE id = 1; DELETE FROM fact WHERE id = 900", (899, 919, 189_400)),
+            (f"INSERT INTO fact {rows}(1, 40000) g", (40_899, 40_919, 4_189_400)),
+        ):
+            gateway.execute(change)
+            until(lambda: "DuckDB" in str(reader.execute(f"EXPLAIN ANALYZE {query}").fetchall()))
+            assert reader.execute(query).fetchone() == expected

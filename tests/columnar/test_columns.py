@@ -35,7 +35,7 @@ from tests.oracle import Oracle
 from tests.server import Server
 from tests.tiers import needs_full_node, seeds
 
-pytestmark = [pytest.mark.slow, needs_full_node("a stateless gateway has no columns")]
+pytestmark = [pytest.mark.slow, needs_full_node("a gateway saves no columns, and drops them at a large transaction")]
 
 SUM = "select count(*), sum(n) from t"
 ENDLESS = "select count(*) from t a, t b, t c, t d where (a.id + b.id + c.id) % 7 > d.id % 5"

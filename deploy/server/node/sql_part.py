@@ -226,7 +226,7 @@ class SqlPart(ABC):
             defaults = {**profile.defaults, COMMIT_FAILURE_SHARE: str(node.commit_failure_share)}
             profile = replace(profile, defaults=defaults)
         column_files, disk = None, self.context.disk
-        if backend.stream is not None and backend.remote is None:
+        if backend.stream is not None:
             column_files = ColumnFiles(
                 directory / COLUMNS_NAME, backend.view, backend.stream.log, lambda: disk.room_bytes
             )

@@ -179,9 +179,14 @@ def _new_rows(
     changed: frozenset[int] | None = None,
     *,
     with_rows: bool = False,
+    parents: foreign_keys.AffectedConstraints | None = None,
 ) -> Derived:
-    """Return how to prefetch for the duplicate checks of the rows, or None values, that `compute` emits."""
-    prefetch = pipe.module.bind(writer.prefetch, "prefetch")
+    """Return how to prefetch for the duplicate checks of the rows, or None values, that `compute` emits.
+
+    Args:
+        parents: For an INSERT, the constraints whose parent rows are fetched together with those keys.
+    """
+    prefetch = pipe.module.bind(writer.prefetch if parents is None else parents.prefetch_inserts, "prefetch")
     transaction, context = pipe.function.need("transaction"), pipe.function.need("context")
     assigned = pipe.module.bind(changed, "changed")
     return Derived(
@@ -279,9 +284,8 @@ def produce_insert(pipe: Pipeline, node: logical.Insert, scope: Scope, needed: N
     function.line("processed = 0")
     triggers = updating = _TriggerCode(pipe, node.target, "INSERT")
     has_later_checks = bool(node.target.checked_later)
-    links = (
-        module.bind(foreign_keys.AffectedConstraints(node.target, writer, None), "links") if has_later_checks else ""
-    )
+    constraints = foreign_keys.AffectedConstraints(node.target, writer, None) if has_later_checks else None
+    links = "" if constraints is None else module.bind(constraints, "links")
     row = module.fresh("row")
     # PostgreSQL evaluates all of VALUES before writing the first row, so an error there precedes a constraint
     # violation. A routine, however, sees the rows that have been written so far.
@@ -337,8 +341,12 @@ def produce_insert(pipe: Pipeline, node: logical.Insert, scope: Scope, needed: N
     expressions = node.values, node.target.policies
     later = conflict, node.returning, node.target.checks, node.target.view_checks
     is_ahead = pipe.may_compute_ahead((node.source, expressions), later)
-    if is_ahead and len(writer.checked_keys()) > (1 if isinstance(node.source, logical.OneRow) else 0):
-        new_rows = _new_rows(pipe, writer, expressions, lambda ahead, inner: built(inner, ahead), with_rows=updates)
+    if is_ahead and (key_count := len(writer.checked_keys())):
+        parents = constraints if constraints is not None and constraints.immediate_foreign_keys else None
+        if key_count > 1 or parents is not None or not isinstance(node.source, logical.OneRow):
+            new_rows = _new_rows(
+                pipe, writer, expressions, lambda ahead, inner: built(inner, ahead), with_rows=updates, parents=parents
+            )
     if many and (gatherer is not None or not has_later_checks):
         _insert_in_batches(pipe, node, scope, references(node.values), built, gathers, gatherer)
     else:
@@ -352,6 +360,8 @@ def produce_insert(pipe: Pipeline, node: logical.Insert, scope: Scope, needed: N
 def _may_store_batches(pipe: Pipeline, node: logical.Insert) -> bool:
     """Check whether nothing needs the rows of an INSERT one at a time."""
     needs_single_rows = node.on_conflict or node.columns or node.target.view_checks or pipe.plans.calls_routines
+    if pipe.module.is_remote and isinstance(node.source, logical.OneRow):
+        return False  # The checks of a batch take a round trip each, and those of a single row share one.
     is_possible = pipe.function.kind != "plain" and row_writer(node.target).stores_batches
     return ENABLED.bulk_inserts and is_possible and not needs_single_rows
 

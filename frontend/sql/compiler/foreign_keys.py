@@ -18,7 +18,7 @@ The calls of AFTER triggers are in the same queue (`triggers.py`).
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from functools import cached_property, partial
 from operator import is_
 from typing import TYPE_CHECKING, Any, NamedTuple, cast
@@ -110,6 +110,27 @@ class AffectedConstraints:
             self.routed = RoutedConstraints(cast("PartitionWriter", writer), changed, was_written, role)
             self.concerned = bool(target.referencing or (target.checked_later and changed is not None))
             self.follows_moves, self.own, self.referencing = was_written and changed is not None, [], []
+
+    @cached_property
+    def immediate_foreign_keys(self) -> list[Constraint]:
+        """Return the table's own foreign keys that are usually checked at the end of the statement."""
+        return [each for each in self.own if each.kind == "f" and not each.initially_deferred]
+
+    def prefetch_inserts(
+        self, transaction: Transaction, rows: Sequence[Row], context: Context, changed: None, *, with_rows: bool
+    ) -> None:
+        """Do the same as `RowWriter.prefetch`, and fetch the parents of the new rows in the same round trip."""
+        if transaction.store.storage_nodes is None:
+            return
+        wanted: list[bytes | None] = [*self.writer.unique_keys(rows, context, changed)]
+        for constraint in self.immediate_foreign_keys:
+            for row in rows:
+                if None not in (values := _take(row, constraint.columns)):
+                    with suppress(SqlError):  # The check raises it, unless an earlier one fails.
+                        wanted.append(_parent_key(context, context.catalog, self.table, constraint, values))
+        prefetch_keys(transaction, wanted)
+        if with_rows:
+            self.writer.prefetch(transaction, rows, context, with_rows=True)
 
 
 class RoutedConstraints:
@@ -381,9 +402,7 @@ def prefetch_checks(
         if constraint.kind == "u":
             entries_at.append(_entries_maker(table, catalog.index(constraint.index))(*values))
         elif not check.parent_side:
-            parent = catalog.table(constraint.foreign_table)
-            if (wanted := key_types.in_parent_types(table, parent, constraint, values, context)) is not None:
-                parents.append(parent_finder(catalog, parent, constraint).key(wanted))
+            parents.append(_parent_key(context, catalog, table, constraint, values))
         elif (child := _owner(catalog, table, constraint)) is not None:
             way = _child_access_path(catalog, child, constraint)
             if way is not None and (start := way.start(values)) is not None:
@@ -391,6 +410,15 @@ def prefetch_checks(
     prefetch_keys(transaction, parents)
     prefetch_ranges(transaction, [(start, successor(start)) for start in entries_at])
     prefetch_ranges(transaction, [(start, successor(start)) for start in children_at], with_rows=True, takes_all=True)
+
+
+def _parent_key(
+    context: Context, catalog: Catalog, child: Table, constraint: Constraint, values: tuple[Any, ...]
+) -> bytes | None:
+    """Return the key that the check of a foreign key reads for values that are not NULL, or None if it reads none."""
+    parent = catalog.table(constraint.foreign_table)
+    wanted = key_types.in_parent_types(child, parent, constraint, values, context)
+    return None if wanted is None else parent_finder(catalog, parent, constraint).key(wanted)
 
 
 def _require_may_suspend(

@@ -254,8 +254,13 @@ class RowWriter:
             changed: The attributes that an UPDATE assigns, or None for an INSERT.
             with_rows: Also fetch the rows that they conflict with.
         """
-        keys_of = self._variant(_WriterSource.write_unique_keys, changed)
-        prefetch_keys(transaction, keys_of(filter(None, rows), context), with_rows=with_rows)
+        if transaction.store.storage_nodes is not None:  # A secondary process usually reads files instead.
+            prefetch_keys(transaction, self.unique_keys(rows, context, changed), with_rows=with_rows)
+
+    def unique_keys(self, rows: Iterable[Row | None], context: Context, changed: frozenset[int] | None) -> list[bytes]:
+        """Return the keys that the duplicate checks of these rows will read. The arguments are those of `prefetch`."""
+        found: list[bytes] = self._variant(_WriterSource.write_unique_keys, changed)(filter(None, rows), context)
+        return found
 
     def generate(self, key: bytes | None, row: Row, context: Context, changed: frozenset[int] | None) -> None:
         """Compute the generated columns in place, as they will be stored, without checking any constraint.

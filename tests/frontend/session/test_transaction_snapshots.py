@@ -12,7 +12,6 @@ from psycopg import errors
 
 from frontend.services.index_derivation import ROWS_MIN
 from tests.server import Server
-from tests.tiers import needs_full_node
 
 Connection = psycopg.Connection[Any]
 XMIN = "txid_snapshot_xmin(txid_current_snapshot())"
@@ -309,7 +308,6 @@ def test_a_read_only_session_cannot_hold_back_xmin(reader: Connection, boreal: S
 
 
 @pytest.mark.slow
-@needs_full_node("a stateless gateway has no columnar copy")
 def test_a_query_over_columns_agrees_with_its_snapshot() -> None:
     with Server(analytics_bytes_max="1000000000") as server, server.connect() as reader, server.connect() as writer:
         reader.execute("CREATE TABLE t AS SELECT txid_current() AS tx FROM generate_series(1, 20000)")
