@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from itertools import count
 from pathlib import Path
 
@@ -85,5 +85,6 @@ def _cgroup_of(process: int, controller: str) -> str:
 
 def _dissolve(group: Path, former: Path) -> None:
     for process in (group / "cgroup.procs").read_text().split():
-        _write(former, {"cgroup.procs": process})
+        with suppress(ProcessLookupError):  # it has just exited
+            _write(former, {"cgroup.procs": process})
     group.rmdir()

@@ -71,7 +71,9 @@ class JournalClient:
         propose, propose_large: See `journal.remote.commits`. They need no retries by the caller.
     """
 
-    def __init__(self, endpoint: Endpoint, members: Sequence[Peer], *, predicts: bool = False) -> None:
+    def __init__(
+        self, endpoint: Endpoint, members: Sequence[Peer], *, predicts: bool = False, nearest: str = ""
+    ) -> None:
         self.endpoint = endpoint
         self.environment = endpoint.environment
         self.clock = HybridClock(self.environment.clock)
@@ -79,7 +81,7 @@ class JournalClient:
         self.on_connected: list[Callable[[Channel], None]] = []
         self.adjudicator = Adjudicator(window_us=PREDICTED_US)
         self._predicts = predicts
-        self._links = links = Links(endpoint, self.lifetime, members)
+        self._links = links = Links(endpoint, self.lifetime, members, nearest)
         self._receiver = receiver = FeedReceiver(endpoint, self.lifetime, links)
         self._commits = Commits(self.lifetime, links, receiver, self.clock)
 

@@ -43,7 +43,7 @@ _RECONNECT_SECONDS_MAX = 0.5
 class _Rank(NamedTuple):
     """How little a member is preferred. The fields are compared in this order, and the lowest rank wins."""
 
-    is_other_node: bool
+    is_other_host: bool
     is_other_region: bool
     is_standby: bool
     is_leader: bool
@@ -83,6 +83,9 @@ class Link:
 class Links:
     """The connections of one client to all members.
 
+    Args:
+        nearest: The name of a member on the client's host, which is preferred while it is ready.
+
     Attributes:
         channel: The channel to the current member. It may have been closed since.
         status: The last status of the current member.
@@ -94,8 +97,9 @@ class Links:
         lost_ticks: For how many ticks no member has been ready.
     """
 
-    def __init__(self, endpoint: Endpoint, lifetime: Lifetime, members: Sequence[Peer]) -> None:
+    def __init__(self, endpoint: Endpoint, lifetime: Lifetime, members: Sequence[Peer], nearest: str = "") -> None:
         self._endpoint = endpoint
+        self._nearest = nearest
         self._lifetime = lifetime
         self._seeds = {peer.name: peer for peer in members}  # their addresses override the configuration's
         self._current: Link | None = None
@@ -152,7 +156,7 @@ class Links:
             if link.is_ready and channel and status and (position is None or status.first_position <= position):
                 is_leader = status.leader == link.name
                 rank = _Rank(
-                    link.name != own.name, channel.region != own.region, status.is_standby, is_leader, link.name
+                    link.name != self._nearest, channel.region != own.region, status.is_standby, is_leader, link.name
                 )
                 ranked.append((rank, channel))
         if not ranked:

@@ -495,18 +495,17 @@ class KernelSynchronizer:
 
 
 def usable_cores(root: Path = Path("/")) -> float:
-    """Return the cores that this process may use, within the quotas of its cgroups, or 0 if those are unknown."""
-    # Only version 2 of cgroups has this file. The quotas of version 1 are not read.
-    groups = root / "sys/fs/cgroup"
-    if not (groups / "cgroup.controllers").exists():
-        return 0
+    """Return the cores that this process may use, within the quotas of its cgroups."""
+    # A line is "NUMBER:CONTROLLERS:/PATH". That for version 2 of cgroups names no controller.
+    groups, lines = root / "sys/fs/cgroup", _read(root / "proc/self/cgroup").splitlines()
+    paths = {name: Path(path[1:]) for _, names, path in (it.split(":", 2) for it in lines) for name in names.split(",")}
 
-    # The line for version 2 is "0::/PATH".
-    own = Path(_read(root / "proc/self/cgroup").rpartition("::/")[2].strip())
-
-    # The quota of each enclosing group applies too. cpu.max has the CPU time, or "max", and the period that it is for.
-    # The host's root group lacks the file, and so does a group without the CPU controller.
-    files = [groups / each / "cpu.max" for each in (own, *own.parents)]
-    limits = [file.read_text().split() for file in files if file.exists()]
-    quota_cores = [int(quota) / int(period) for quota, period in limits if quota != "max"]
+    # The quota of each enclosing group applies too. The files have the CPU time, or "max" or -1 for no limit, and the
+    # period that it is for. In version 2, the host's root group lacks the file, like one without the CPU controller.
+    if "cpu" in paths:
+        groups, own, names = groups / "cpu", paths["cpu"], ["cpu.cfs_quota_us", "cpu.cfs_period_us"]
+    else:
+        own, names = paths.get("", Path()), ["cpu.max"]
+    limits = [" ".join(_read(groups / each / name) for name in names).split() for each in (own, *own.parents)]
+    quota_cores = [int(each[0]) / int(each[1]) for each in limits if len(each) == 2 and each[0].isdecimal()]
     return min([len(os.sched_getaffinity(0)), *quota_cores])

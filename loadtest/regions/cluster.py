@@ -117,26 +117,34 @@ def _status(*arguments: str) -> dict[str, Any]:
 
 
 @contextmanager
-def _running(flags: Sequence[str], options: Sequence[str], settings: Mapping[str, object]) -> Iterator[FleetCluster]:
+def _running(
+    flags: Sequence[str], options: Sequence[str], settings: Mapping[str, object], **service: object
+) -> Iterator[FleetCluster]:
     with tempfile.TemporaryDirectory(prefix="boreal-regions-") as directory:
         file = Path(directory, "fleet.toml")
         file.write_text("".join(f"cluster_settings.{key} = {json.dumps(value)}\n" for key, value in settings.items()))
-        fleet = Service(Path(directory), idle_seconds=86_400)  # a pause between measurements must not stop the members
+        # A pause between measurements must not stop the members, and by default their load must not add nodes.
+        fleet = Service(Path(directory), **{"idle_seconds": 86_400, "grow_seconds": 86_400, **service})
         fleet.flags = ("--config", str(file), *flags)
         with fleet:
             yield FleetCluster(fleet, options)
 
 
 @contextmanager
-def three_regions(settings: Mapping[str, object] | None = None, *, wan: str = WAN) -> Iterator[FleetCluster]:
+def three_regions(
+    settings: Mapping[str, object] | None = None, *, wan: str = WAN, **service: object
+) -> Iterator[FleetCluster]:
     """Run a fleet with one host in each of three regions, and yield a cluster with two full members and a witness.
 
     Args:
         settings: The fleet's `cluster_settings`.
         wan: Round-trip times between the pairs of regions, or "" for no added delay.
+        service: Settings of the hosts.
     """
     flags = ["--regions", ",".join(REGIONS), "--zones", "1", *(["--wan", wan] if wan else [])]
-    with _running(flags, ["--regions", ",".join(REGIONS[:2]), "--witness", REGIONS[2]], settings or {}) as cluster:
+    with _running(
+        flags, ["--regions", ",".join(REGIONS[:2]), "--witness", REGIONS[2]], settings or {}, **service
+    ) as cluster:
         yield cluster
 
 

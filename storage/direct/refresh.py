@@ -35,6 +35,12 @@ FAILURES_MAX = 4
 FLUSH = Kind[int, None]("flush view")
 """Asks for files that include the given commit timestamp, and have no layers that have been moved since."""
 
+IS_CURRENT = Kind[int, bool]("view is current")
+"""Asks whether a quorum has confirmed the owner's history. A reader may outlive the process that it began with, and the
+files of a successor may be half replaced, or come from an old disk image."""
+
+ANSWER_SECONDS_MAX = 5.0
+
 logger = logging.getLogger(__name__)
 
 
@@ -54,9 +60,26 @@ class FileRefresher:
     async def run(self) -> None:
         """Poll until canceled."""
         while True:
+            may_poll = self._has_newest_files() or await self._is_owner_current()
             began = time.process_time()
-            self.poll()
+            if may_poll:
+                self.poll()
             await asyncio.sleep(POLL_SECONDS + PAUSE_FACTOR * (time.process_time() - began))
+
+    def _has_newest_files(self) -> bool:
+        try:
+            return (self._path / "CURRENT").read_bytes() == self._manifest
+        except OSError:  # `poll` counts and reports that
+            return False
+
+    async def _is_owner_current(self) -> bool:
+        [link] = self._store.router.links.values()
+        if link.channel is None:
+            return False
+        try:
+            return await asyncio.wait_for(link.channel.call(IS_CURRENT, 0), ANSWER_SECONDS_MAX)
+        except ConnectionError, TimeoutError:  # the next poll asks again
+            return False
 
     def poll(self) -> None:
         """Open the files if they have changed, and request a flush if that is due."""

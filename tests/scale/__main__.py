@@ -4,6 +4,7 @@
     python -m tests.scale throughput   pgbench on 1, 2 and 4 gateways, each process with a CPU quota (4 min, root)
     python -m tests.scale copy         the CPU time of a COPY through a gateway and at a full node (1 min)
     python -m tests.scale inserts      one client's single-row INSERTs, through gateways and at a full node (1 min)
+    python -m tests.scale cores        gateways that read a member's files, against those with storage nodes (2 min)
     python -m tests.scale skew         90 % of the reads on 1 % of the keys: the busiest node's share (3 min)
     python -m tests.scale pushdown     the bytes and round trips of scans and a join at a gateway (1 min)
     python -m tests.scale snapshot     each process's share of a base snapshot with four storage nodes (5 min)
@@ -18,7 +19,7 @@ from __future__ import annotations
 import argparse
 import sys
 
-from tests.scale import bulk, inserts, pushdown, skew, snapshot, storage, throughput
+from tests.scale import bulk, cores, inserts, pushdown, skew, snapshot, storage, throughput
 
 
 def main() -> None:
@@ -43,6 +44,10 @@ def main() -> None:
     command = commands.add_parser("inserts", help="the cost of single-row INSERTs through a gateway")
     command.add_argument("--rows", type=int, default=10_000)
     command.set_defaults(run=lambda given: inserts.run(given.rows))
+    command = commands.add_parser("cores", help="the cost of a transaction at each kind of gateway")
+    command.add_argument("--transactions", type=int, default=3000, help="in each measurement with several clients")
+    command.add_argument("--rounds", type=int, default=3)
+    command.set_defaults(run=lambda given: cores.run(given.transactions, given.rounds))
     command = commands.add_parser("skew", help="the ranges follow a skewed load")
     command.add_argument("--nodes", type=int, default=6, help="storage nodes")
     command.add_argument("--rate", type=int, default=300, help="statements per second, at most")

@@ -19,6 +19,8 @@ from loadtest.target import free_port
 from tests.member import MEMBER
 
 HOST = "127.0.0.1"
+WITNESS = "witness"
+"""A member with this name is a witness."""
 SETTLE_SECONDS_MAX = 180.0
 START = (sys.executable, "-m", MEMBER, "deploy.cli", "start")
 
@@ -73,10 +75,11 @@ class Cluster(dict[str, Node]):
         Raises:
             RuntimeError: A node did not start.
         """
+        members = [f"{name}={HOST}:{port}{'/witness' * (name == WITNESS)}" for name, port in self._ports.items()]
         for name, settings in nodes.items():
             make_node(name, [HOST], self._certificates, self._certificates)
             common = {
-                "members": ",".join(f"{member}={HOST}:{port}" for member, port in self._ports.items()),
+                "members": ",".join(members),
                 "node_name": name,
                 "node_id": str(len(self) + 1),
                 "peer_port": "0" if settings["roles"] == "frontend" or name in self._ports else str(free_port()),

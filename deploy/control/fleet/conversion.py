@@ -65,7 +65,7 @@ def next_placement(
     """Take the next step for a cluster that is converting, if one is due.
 
     Args:
-        idle: The members whose remaining sessions have long been idle. A restart ends those that cannot move.
+        idle: The nodes whose remaining sessions have long been idle. A restart ends those that cannot move.
     """
     assert placement.layout == "converting"
     members = [node for node in placement.nodes if node.slot.role == "full"]
@@ -78,14 +78,18 @@ def next_placement(
     if not any(node.has_tables for node in members):
         return replace(placement, layout="ranged")
 
-    # The member's clients need a gateway in every region. It waits for them to move, unless its disk is filling. The
-    # newest member goes first, and the steward last.
-    ready = {node.slot for node in placement.extras if node.state == "member" and load_of(node).is_ready}
+    # The clients of the member and its secondary gateways need another gateway in every region. It waits for them to
+    # move, unless its disk is filling. The newest member goes first, and the steward last.
+    staying = [node for node in placement.extras if node.state == "member" and not node.is_secondary]
+    ready = {node.slot for node in staying if load_of(node).is_ready}
     is_archived = any(load_of(node).is_archived for node in members)  # other regions may have other targets
     for node in reversed(members) if ready.issuperset(placement.slots_of("gateway")) else ():
-        is_free = not load_of(node).client_count or node in idle or capacity.is_filling(node.host)
+        readers = [each for each in placement.extras if placement.local_member(each) == node]
+        is_unused = all(not load_of(each).client_count or each in idle for each in (node, *readers))
+        is_free = is_unused or capacity.is_filling(node.host)
         report = replace(load_of(node), is_archived=is_archived)
         if node.has_tables and is_free and not obstacle(placement, report, capacity):
             nodes = [replace(each, has_tables=False) if each == node else each for each in placement.nodes]
-            return replace(placement, nodes=tuple(nodes))
+            extras = [each for each in placement.extras if each not in readers]
+            return replace(placement, nodes=tuple(nodes), extras=tuple(extras))
     return placement

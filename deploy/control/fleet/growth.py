@@ -19,7 +19,7 @@ from deploy.control.fleet import conversion
 from deploy.control.fleet.context import HostContext
 from deploy.control.fleet.placement import Capacity
 from deploy.control.fleet.repair import Repair
-from deploy.control.fleet.scaling import GATEWAYS_MIN, SIZE_MARGIN, Conditions, Scaler, sessions_to_shed, storage_count
+from deploy.control.fleet.scaling import GATEWAYS_MIN, SIZE_MARGIN, Conditions, Scaler, early_count, sessions_to_shed
 from deploy.control.fleet.state import MEMBERS, Node, Placement, Row, Slot
 from deploy.control.fleet.tasks import log_failure
 from deploy.control.service.channel import NodeLoad, StorageState
@@ -42,7 +42,7 @@ class Growth:
 
     def __init__(self, context: HostContext, repair: Repair) -> None:
         self.obstacles: dict[str, str] = {}
-        self._active_at: dict[Node, float] = {}  # of the members of clusters that are converting
+        self._active_at: dict[Node, float] = {}  # of the nodes of clusters that are converting
         self._settings = context.settings
         self._control = context.control
         self._state = context.state
@@ -77,7 +77,7 @@ class Growth:
         self._active_at = {
             node: now if self._loads.of(node).active_count else self._active_at.get(node, now)
             for each in converting
-            for node in each.nodes
+            for node in each.all_nodes
         }
 
         # A scaler is kept only while its cluster is scaled in every round, so its timers never span a gap.
@@ -139,7 +139,7 @@ class Growth:
         if any(counts) or not (placement.extras and load.is_current):
             return not any(counts)
         size_max = self._full_bytes_max(placement, Capacity.of(self._state, self._links))
-        return load.size_bytes < size_max and storage_count(self._settings, SIZE_MARGIN * load.size_bytes, size_max) > 0
+        return load.size_bytes < size_max and early_count(self._settings, SIZE_MARGIN * load.size_bytes, size_max) > 0
 
     def _is_locked(self, placement: Placement, slot: Slot) -> bool:
         """Check whether no member in a slot's region can use its KMS key, so that no other node would start there."""
@@ -166,10 +166,11 @@ class Growth:
 
     def _conditions(self) -> Conditions:
         links, extras = self._links, [node for each in self._grown for node in each.extras]
+        reports = self._loads.by_host.items()
         return Conditions(
             machine.monotonic(),
             Capacity.of(self._state, links, self._repair.lost),
-            {name: sum(load.busy for load in loads.values()) for name, loads in self._loads.by_host.items()},
+            {name: sum(load.used * (load.cores_max or 1) for load in loads.values()) for name, loads in reports},
             Counter(node.host for node in extras if (node.slot.role, node.state) == ("storage", "joining")),
             self._loads.of,
             {name: presence.cores for name, presence in links.present.items()},

@@ -60,7 +60,7 @@ class Presence(msgspec.Struct, frozen=True):
         reserve_bytes: The free disk space at which its tenants' writes stop.
         total_bytes: The size of its disk, or 0 if unknown.
         evicted: The placement whose member should move away because the disk is filling, or "".
-        cores: How many CPU cores it may use, or 0 if unknown.
+        cores: How many CPU cores it may use. Release 0.2.0 says 0 without version 2 of cgroups.
         clock_ahead_us: How far its clock is ahead of the fleet's time. 0 if it agrees; None if its release cannot tell.
         detours, poor_links: The hosts that it reaches through a third one, and those that answer it slowly (`routes`).
         has_been_ready: A status has found all its nodes caught up since it started.

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import math
 import multiprocessing
 import os
 import random
@@ -414,10 +413,6 @@ def _layout(settings: ServiceSettings, regions: Sequence[str], zone_count: int) 
     earlier = {host.availability_zone: host for host in _read_layout(settings.directory)}
     taken = {port for host in (settings, *earlier.values()) for port in (host.pg_port, host.api_port, host.fleet_port)}
     free = list(set(_free_ports(3 * len(zones) + len(taken))) - taken)
-
-    # The hosts share this machine's cores. Waiting for one makes a cluster look busy, and more nodes add load.
-    if settings.grow_seconds == ServiceSettings().grow_seconds:
-        settings = replace(settings, grow_seconds=math.inf)
 
     for region, zone in zones:
         host = replace(settings, region=region, availability_zone=zone, host_name=zone, fleet_host=ADDRESS)

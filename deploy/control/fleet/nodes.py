@@ -445,7 +445,7 @@ class LocalNodes:
         # A running process keeps the members and the roles that it has started with.
         if _has_skipped_members(before, after):
             await self._supervisor.restart(new.identifier)  # it runs as a single node
-        elif gets_peers or (before is not None and after is not None and before.roles != after.roles):
+        elif gets_peers or (before is not None and after is not None and _has_other_work(before, after)):
             self._tasks.spawn(self._supervisor.restart(new.identifier))  # no revocation waits for its sessions
         self._lifecycle.follow(old, new)
 
@@ -460,6 +460,7 @@ class LocalNodes:
         # A standby does no harm: it has the entry that added it, so it would not vote for such a member.
         voters = [each for each in placement.nodes if each.state == "member" or each.is_founder]
         group = self._group(placement.key) if node.slot.role in ("full", "gateway") else []
+        local_member = placement.local_member(node)
         membership = Membership(
             placement.journal,
             node.number,
@@ -471,6 +472,7 @@ class LocalNodes:
             peers=tuple([PeerCluster(each.identifier, each.region, each.policy) for each in group if each != cluster]),
             is_ranged=not node.has_tables if node.slot.role == "full" else placement.layout != "full",
             survivor_position=placement.survivor_position if node.is_founder and len(voters) == 1 else None,
+            local_member=None if local_member is None else member_setting(placement, local_member, hosts[node.host]),
         )
 
         # The node in charge of jobs delivers the streams of all regions.
@@ -508,6 +510,11 @@ def _has_skipped_members(before: Membership | None, after: Membership | None) ->
     if before is None or after is None:
         return False
     return after.is_founder and len(before.members) == 1 and len(after.members) > 2
+
+
+def _has_other_work(before: Membership, after: Membership) -> bool:
+    """Check whether a node has other roles, or is a secondary gateway whose member has a successor on this host."""
+    return before.roles != after.roles or after.local_member not in (None, before.local_member)
 
 
 def _continues(old: Cluster, new: Cluster) -> bool:

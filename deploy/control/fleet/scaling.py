@@ -1,9 +1,12 @@
 """Decides which gateways and storage nodes a cluster has in one region. This module does no I/O.
 
-busy ─▶ storage nodes, because a gateway cannot read from a member ─▶ one more gateway per `grow_seconds`
-calm ─▶ one gateway fewer per `shrink_seconds` ─▶ only the storage nodes that the cluster's size calls for
+| layout | a gateway reads from | storage nodes |
+| --- | --- | --- |
+| `full` | the files of the member on its host: it is a *secondary gateway* | only shortly before the conversion |
+| any other | storage nodes | by size; one goes only when it has no replica |
 
-Once the layout is not `full`, a region always has gateways, and a storage node goes only when it has no replica.
+A busy region gets one more gateway per `grow_seconds`, and a calm one loses one per `shrink_seconds`. Once the layout
+is not `full`, it always has some.
 """
 
 from __future__ import annotations
@@ -38,7 +41,7 @@ class Conditions:
     """The fleet at the monotonic time `now`.
 
     Attributes:
-        busy, build_counts: By host, the sum of `NodeLoad.busy`, and the number of joining storage nodes.
+        busy, build_counts: By host, the sum of `NodeLoad.cores`, and the number of joining storage nodes.
         cores, storage_counts: By host, `Presence.cores`, and the number of storage nodes.
     """
 
@@ -50,15 +53,21 @@ class Conditions:
     cores: Mapping[str, float] = field(default_factory=dict)
     storage_counts: Mapping[str, int] = field(default_factory=dict)
 
-    def has_free_core(self, host: str) -> bool:
-        """Check whether a core is idle. The host's own process and storage nodes report no load, and count as busy."""
-        return self.cores.get(host, 0) - self.busy.get(host, 0) - self.storage_counts.get(host, 0) - 1 >= 1
+    def has_free_core(self, host: str, cores_max: float = 1.0) -> bool:
+        """Check whether one more process with this CPU quota could be busy. A storage node counts as a whole core."""
+        free_cores = self.cores.get(host, 0) - self.busy.get(host, 0) - self.storage_counts.get(host, 0)
+        return free_cores >= BUSY_SHARES[1] * cores_max
 
 
 def storage_count(settings: ServiceSettings, size_bytes: float, full_bytes_max: float) -> int:
-    """Return how many storage nodes a region needs for a cluster's size alone. They come well before its conversion."""
+    """Return how many storage nodes a region needs for a cluster's size."""
     count = int(REPLICAS * size_bytes / min(settings.storage_node_bytes, full_bytes_max / 2))
     return min(count, settings.storage_nodes_max) if count >= REPLICAS else 0
+
+
+def early_count(settings: ServiceSettings, size_bytes: float, full_bytes_max: float) -> int:
+    """Return the same while the members have the tables. Nothing reads those nodes, so only a conversion needs them."""
+    return storage_count(settings, size_bytes, full_bytes_max) if size_bytes >= full_bytes_max / 2 else 0
 
 
 def lacks_replicas(placement: Placement, is_up: Callable[[str], bool], load_of: Callable[[Node], NodeLoad]) -> bool:
@@ -76,14 +85,15 @@ def sessions_to_shed(node: Node, placement: Placement, load_of: Callable[[Node],
     if (node.slot.role, node.state) == ("gateway", "leaving"):
         return Shed(own.client_count) if own.client_count else None
 
-    # `near` are the nodes that could take over its clients. Once the layout is not `full`, only gateways can, and a
-    # member gives up all its sessions as soon as one of them is ready.
+    # `near` are the nodes that could take over its clients. Once the layout is not `full`, only gateways that read
+    # ranges can, and a member gives up all its sessions as soon as one of them is ready.
     near = [each for each in placement.all_nodes if each.slot.cluster == node.slot.cluster and each.state == "member"]
-    near = [each for each in near if placement.layout == "full" or each.slot.role == "gateway"]
+    near = [each for each in near if placement.layout == "full" or _reads_ranges(each)]
     if placement.layout != "full" and node.slot.role == "full":
         return Shed(own.client_count) if own.client_count and any(load_of(each).is_ready for each in near) else None
 
-    # A busy node sheds only to a gateway that is not busy. One that answers from column files keeps its sessions.
+    # A busy node sheds only to a gateway that is not busy. One that has columns keeps its sessions, whose
+    # analytic queries would wait for the gateway to load them again.
     counts = {each: load_of(each).active_count for each in near if load_of(each).is_ready and not each.is_standby}
     calm = [each for each in counts if each.slot.role == "gateway" and load_of(each).busy < BUSY_SHARES[1]]
     if not calm or own.busy <= BUSY_SHARES[1] or own.uses_columns:
@@ -93,6 +103,10 @@ def sessions_to_shed(node: Node, placement: Placement, load_of: Callable[[Node],
     target, mean = min(calm, key=counts.__getitem__), fmean(counts.values())
     count = int(min(own.active_count - mean, mean - counts[target]))
     return Shed(count, target.number) if count > 0 else None
+
+
+def _reads_ranges(node: Node) -> bool:
+    return node.slot.role == "gateway" and not node.is_secondary
 
 
 class Scaler:
@@ -118,62 +132,76 @@ class Scaler:
         """
         self._placement, self._fleet = placement, fleet
         self._earlier, self._since = self._since, {}
-        is_full = placement.layout == "full"
+        is_full = self._is_full
 
         # Earlier decisions are carried out first, so that the counts below reflect them.
         for node in self._nodes("gateway") + (self._nodes("storage") if is_full else []):
             self._advance(node, member.storage.get(node.name, StorageState()))
 
-        # The load is that of the nodes which run SQL now. A gateway on an unwanted host still serves, but does not
-        # count as one that the region has.
-        settings, gateways = self._settings, self._nodes("gateway", ("joining", "member"))
+        # The load is that of the nodes which run SQL now. Sessions never move to a member, so an unused one is no help.
+        # A gateway on an unwanted host still serves, but does not count as one that the region has.
+        settings, gateways = self._settings, self._gateways(("joining", "member"))
         gateways = [node for node in gateways if node.host not in fleet.capacity.unwanted]
-        serving = (self._nodes("full", ("member",)) if is_full else []) + self._nodes("gateway", ("member",))
-        loads = [load for load in map(fleet.load_of, serving) if load.is_ready]
-        busy = fmean([load.busy for load in loads] or [0.0])
+        members = [node for node in self._nodes("full", ("member",)) if is_full and fleet.load_of(node).active_count]
+        loads = [load for load in map(fleet.load_of, members + self._gateways(("member",))) if load.is_ready]
+        used = fmean([load.used for load in loads] or [0.0])
         clients = sum(load.active_count for load in loads)
 
-        # Members without tables run no SQL, so their region needs gateways whatever the settings say.
-        count_min = 0 if is_full else GATEWAYS_MIN
-        count_max = max(settings.gateways_max if settings.storage_nodes_max else 0, count_min)
-        # Analytic queries would be many times slower at a gateway, which has no columns.
-        may_grow = count_max > 0 and not any(load.uses_columns for load in loads)
-        # A node without active clients can look busy too: with the commits of others, or on an overloaded host.
-        is_busy = may_grow and busy > BUSY_SHARES[1] and clients > len(loads)
-        is_calm = busy < BUSY_SHARES[0] or clients <= len(self._nodes("full"))
+        # Only CPU time counts, and not the wait for a core, which further processes would prolong. A node without
+        # active clients can use much of it too, with the commits of others.
+        is_busy = used > BUSY_SHARES[1] and clients > len(loads)
+        is_calm = used < BUSY_SHARES[0] or clients <= len(self._nodes("full"))
 
         # The conditions are named after the gateways, so each change of those starts their time over.
         must_grow = self._has_lasted(("busy", *gateways), settings.grow_seconds, holds=is_busy)
         may_shrink = self._has_lasted(("calm", *gateways), settings.shrink_seconds, holds=is_calm)
 
-        # A gateway reads from storage nodes, so those come before the first gateway and go after the last.
-        is_read = must_grow or bool(self._nodes("gateway"))
-        is_unread = self._has_lasted("unread", settings.shrink_seconds, holds=not is_read and (is_calm or not may_grow))
         if is_full:
-            self._scale_storage(member.size_bytes, full_bytes_max, is_read=is_read, may_shrink=is_unread)
+            self._scale_storage(member.size_bytes, full_bytes_max)
         else:
             self._scale_only_copies(member, full_bytes_max)
+
+        # Members without tables run no SQL, so their region needs gateways whatever the settings say.
+        count_min = 0 if is_full else GATEWAYS_MIN
+        count_max = max(settings.gateways_max, count_min)
 
         # At most one gateway comes or goes in a step. One that is not ready goes first.
         if len(gateways) < count_min:  # also on a full host, because reads and deletions need one
             hosts = set(self._hosts(fleet.capacity.disks)) - {node.host for node in gateways}
             self._add("gateway", sorted(hosts.intersection(fleet.capacity.open) or hosts))
         elif len(gateways) > count_max or (len(gateways) > count_min and may_shrink):
-            used = [node.host for node in gateways]  # those that remain should be on different hosts
-            node = min(reversed(gateways), key=lambda each: (fleet.load_of(each).is_ready, -used.count(each.host)))
+            taken = [node.host for node in gateways]  # those that remain should be on different hosts
+            node = min(reversed(gateways), key=lambda each: (fleet.load_of(each).is_ready, -taken.count(each.host)))
             self._change(node, replace(node, state="leaving"))
         elif must_grow and len(gateways) < count_max:
             self._add_gateway(member.storage)
         return self._placement
+
+    def _gateways(self, states: Collection[str] = ("joining", "member", "leaving")) -> list[Node]:
+        """Return the region's gateways of the kind that its layout calls for."""
+        return [node for node in self._nodes("gateway", states) if node.is_secondary == self._is_full]
+
+    @property
+    def _is_full(self) -> bool:
+        return self._placement.layout == "full"
+
+    def _is_outdated(self, gateway: Node) -> bool:
+        """Check whether a gateway should leave because of what it reads from."""
+        if not gateway.is_secondary:
+            return self._is_full  # release 0.2.0 has added it
+        member = self._placement.local_member(gateway)
+        has_successor = any(self._fleet.load_of(each).is_ready for each in self._gateways(("member",)))
+        return member is None or member.state != "member" or (has_successor and not self._is_full)
 
     def _advance(self, node: Node, stored: StorageState) -> None:
         """Finish the joining or leaving of a node that has no only copy, and give it up with its host."""
         load, is_gateway = self._fleet.load_of(node), node.slot.role == "gateway"
         is_up, is_unwanted = self._fleet.capacity.is_up(node.host), node.host in self._fleet.capacity.unwanted
         is_in_the_way = is_up and not is_gateway and not self._fleet.capacity.has_room(node.host, 1)
+        is_orphan = node.is_secondary and self._placement.local_member(node) is None
 
-        # A node goes immediately if its host is gone, or if it is a storage node on a disk without room.
-        if (is_unwanted and not is_up) or is_in_the_way:
+        # A node goes immediately if its host or its member is gone, or if it is a storage node on a disk without room.
+        if (is_unwanted and not is_up) or is_orphan or is_in_the_way:
             self._change(node, None)
         elif node.state == "leaving" and is_gateway:
             # A gateway waits for its clients to move, but does not hold up the drain of its host for good.
@@ -181,25 +209,30 @@ class Scaler:
             if is_overdue or self._has_lasted(node, UNUSED_SECONDS, holds=is_up and not load.client_count):
                 self._change(node, None)
         elif node.state == "leaving":
-            if not (stored.replica_count and self._nodes("gateway")):  # the members have every row
+            if not (stored.replica_count and self._has_range_readers):  # the members have every row
                 self._change(node, None)
+        elif is_gateway and self._is_outdated(node):
+            self._change(node, replace(node, state="leaving"))
         elif is_unwanted and is_gateway:
             # If only gateways run SQL, a successor on a host that stays must be ready first.
-            hosts = {each.host for each in self._nodes("gateway", ("member",)) if self._fleet.load_of(each).is_ready}
-            if self._placement.layout == "full" or hosts.difference(self._fleet.capacity.unwanted):
+            hosts = {each.host for each in self._gateways(("member",)) if self._fleet.load_of(each).is_ready}
+            if self._is_full or hosts.difference(self._fleet.capacity.unwanted):
                 self._change(node, replace(node, state="leaving"))
         elif node.state == "joining" and (load.is_ready if is_gateway else stored.is_complete):
             self._change(node, replace(node, state="member"))
 
-    def _scale_storage(self, size_bytes: int, full_bytes_max: float, *, is_read: bool, may_shrink: bool) -> None:
+    @property
+    def _has_range_readers(self) -> bool:
+        return any(map(_reads_ranges, self._nodes("gateway")))
+
+    def _scale_storage(self, size_bytes: int, full_bytes_max: float) -> None:
         """Add or remove the storage nodes of a cluster whose members have every row."""
         settings, fleet, nodes = self._settings, self._fleet, self._nodes("storage", ("joining", "member"))
 
         # The count stays as it is while it lies between `least` and `most`, so a size near a limit changes nothing.
-        kept = storage_count(settings, SIZE_MARGIN * size_bytes, full_bytes_max)
-        least = max(storage_count(settings, size_bytes, full_bytes_max), REPLICAS * is_read)
-        most = max(kept, 0 if may_shrink else REPLICAS)
-        wanted = min(max(least, min(len(nodes), most)), max(settings.storage_nodes_max, is_read))
+        least = max(early_count(settings, size_bytes, full_bytes_max), REPLICAS * self._has_range_readers)
+        most = early_count(settings, SIZE_MARGIN * size_bytes, full_bytes_max)
+        wanted = max(least, min(len(nodes), most))
         staying = [node for node in nodes if node.host not in fleet.capacity.unwanted]
 
         # Members keep the journal while some range has no replica, so all ranges must fit.
@@ -210,7 +243,7 @@ class Scaler:
         # The nodes that work are kept. While gateways read from them, the others leave only when those are complete.
         staying = sorted(staying, key=lambda node: (not fleet.capacity.is_up(node.host), node.state != "member"))
         del staying[wanted:]
-        if not self._nodes("gateway") or (staying and all(node.state == "member" for node in staying)):
+        if not self._has_range_readers or (staying and all(node.state == "member" for node in staying)):
             for node in set(nodes).difference(staying):
                 self._change(node, replace(node, state="leaving"))
 
@@ -273,31 +306,49 @@ class Scaler:
 
     def _add_gateway(self, storage: Mapping[str, StorageState]) -> None:
         """Add a gateway to a busy region, unless an earlier addition has yet to show its effect."""
-        nodes, hosts = self._nodes("gateway") + self._nodes("storage"), self._hosts(self._fleet.capacity.open)
-        is_joining = any(node.state == "joining" and self._fleet.capacity.is_up(node.host) for node in nodes)
-        states = [storage.get(node.name, StorageState()) for node in self._nodes("storage", ("member",))]
-        if is_joining or not any(each.is_complete for each in states):
+        fleet, gateways = self._fleet, self._gateways()
+        awaited = gateways + ([] if self._is_full else self._nodes("storage"))
+        if any(node.state == "joining" and fleet.capacity.is_up(node.host) for node in awaited):
             return
 
-        # A gateway that is leaving still runs, so keeping it is quicker than starting another. A new one prefers a host
-        # that already serves the cluster and has a free core.
-        if leaving := [node for node in self._nodes("gateway", ("leaving",)) if node.host in hosts]:
+        # A gateway that is leaving still runs, so keeping it is quicker than starting another.
+        hosts = self._hosts(fleet.capacity.open)
+        leaving = [node for node in self._gateways(("leaving",)) if node.host in hosts and not self._is_outdated(node)]
+        if leaving:
             self._change(leaving[0], replace(leaving[0], state="member"))
-        elif len(self._nodes("gateway")) < self._settings.gateways_max:
-            serving = self._nodes("gateway") + (self._nodes("full") if self._placement.layout == "full" else [])
-            used = {node.host for node in serving if self._fleet.has_free_core(node.host)}
-            if self._placement.layout != "full" and len(self._zones(serving)) < GATEWAYS_MIN:
-                used = set()  # surviving the loss of a zone comes first
-            self._add("gateway", sorted(used.intersection(hosts)) or hosts)
+        elif len(gateways) < self._settings.gateways_max:
+            self._add("gateway", self._secondary_hosts(hosts) if self._is_full else self._range_hosts(hosts, storage))
+
+    def _secondary_hosts(self, hosts: list[str]) -> list[str]:
+        """Return the best of these hosts for a secondary gateway, if any has both a member and a free core."""
+        fleet, slot = self._fleet, self._slot
+        members = [node for node in self._placement.nodes if (node.slot, node.state) == (slot, "member")]
+        loads = {node.host: fleet.load_of(node) for node in members if node.host in hosts and node.has_tables}
+
+        # A member of release 0.2.0 reports no quota, and would not answer the gateway. Clients that arrive at another
+        # host must be proxied, so the member with the most of them goes first.
+        able = [name for name, load in loads.items() if load.is_ready and load.cores_max]
+        free = [name for name in able if fleet.has_free_core(name, loads[name].cores_max)]
+        return sorted(free, key=lambda name: -loads[name].active_count)[:1]
+
+    def _range_hosts(self, hosts: list[str], storage: Mapping[str, StorageState]) -> list[str]:
+        """Return those of these hosts that may get a gateway which reads ranges, or none while a range is missing."""
+        if not any(storage.get(node.name, StorageState()).is_complete for node in self._nodes("storage", ("member",))):
+            return []
+
+        # Surviving the loss of a zone comes first, and then a host that already serves the cluster and has a free core.
+        serving = self._gateways()
+        if len(self._zones(serving)) < GATEWAYS_MIN:
+            return hosts
+        return sorted({node.host for node in serving if self._fleet.has_free_core(node.host)} & {*hosts}) or hosts
 
     def _add(self, role: Role, hosts: Collection[str]) -> None:
         """Add a node on the best of these hosts, if there is any."""
         assert role in ("gateway", "storage")
 
-        # Nodes that the cluster cannot do without are spread over zones. Then disk space or idle time decides.
+        # The nodes are spread over zones. Then disk space or idle time decides.
         placement, capacity = self._placement, self._fleet.capacity
-        is_spread = role == "storage" or placement.layout != "full"
-        zones = [capacity.hosts[node.host].zone for node in self._nodes(role) if is_spread]
+        zones = [capacity.hosts[node.host].zone for node in self._nodes(role) if not node.is_secondary]
 
         def rank(name: str) -> tuple[float, ...]:
             cost = -capacity.disks[name].room_bytes if role == "storage" else self._fleet.busy.get(name, 0.0)
@@ -305,6 +356,7 @@ class Scaler:
 
         if hosts:
             node = Node(placement.last_extra + 1, min(hosts, key=rank), replace(self._slot, role=role), "joining")
+            node = replace(node, is_secondary=role == "gateway" and self._is_full)
             self._placement = replace(placement, extras=(*placement.extras, node), last_extra=node.number)
 
     def _change(self, old: Node, new: Node | None) -> None:

@@ -90,6 +90,7 @@ class Node(msgspec.Struct, frozen=True):
     Attributes:
         is_standby: It is a full member without a vote. Raft decides that, and this follows within seconds (`takeover`).
         has_tables: False for a member of a full slot that has been told to give them up (`conversion`).
+        is_secondary: It is a gateway that reads the files of the member on its host, and needs no storage node.
     """
 
     number: int
@@ -99,6 +100,7 @@ class Node(msgspec.Struct, frozen=True):
     is_founder: bool = False
     is_standby: bool = False
     has_tables: bool = True
+    is_secondary: bool = False
 
     @property
     def label(self) -> str:
@@ -190,6 +192,11 @@ class Placement(msgspec.Struct, frozen=True):
     def slots_of(self, role: Role) -> list[Slot]:
         """Return the slot that nodes with this role have in each region that stores rows."""
         return [Slot(each.region, role, each.cluster) for each in dict.fromkeys(self.slots) if each.role == "full"]
+
+    def local_member(self, gateway: Node) -> Node | None:
+        """Return the member whose files a secondary gateway reads. Return None if that is gone, or for other nodes."""
+        found = [each for each in self.nodes if (each.host, each.identifier) == (gateway.host, gateway.slot.cluster)]
+        return next((each for each in found if each.has_tables and gateway.is_secondary), None)
 
     def siblings(self, node: Node) -> list[Node]:
         """Return the other nodes with which a node shares one vote."""

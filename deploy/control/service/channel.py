@@ -18,6 +18,7 @@ from deploy.control.service.detours import Detours, NodeAddresses
 from deploy.control.service.streams import Grant, GrantWanted, StreamOrders, StreamReport
 from deploy.server.config import Config
 from deploy.server.confinement import Confinement
+from deploy.server.node.secondary_messages import LocalTables
 from frontend.offload.channel import PICKLE, Codec
 from frontend.wire.handover import Client as Client
 from frontend.wire.handover import Move as Move
@@ -27,7 +28,7 @@ from journal.raft.free_space import UNLIMITED
 from journal.settings import AppliedBy
 
 BUSY_SHARES = (0.3, 0.7)
-"""A gateway retires if the serving ones are less busy than the first on average, and one is added above the second."""
+"""A gateway retires if the serving nodes use less than the first on average, and one is added above the second."""
 MOVES_MAX = 16
 """How many sessions of one process may be looking for a node at a time."""
 Demand = Literal["starting", "active", "ending", "none"]
@@ -86,6 +87,7 @@ class Start(msgspec.Struct, frozen=True):
         size_bytes: The last known size of the tables. It counts against `limits` until all ranges have reported theirs.
         service_directory: That of the service, to which the node also sends its log.
         survivor_position: See `Membership`.
+        tables: See `Node`.
     """
 
     config: Config
@@ -104,6 +106,7 @@ class Start(msgspec.Struct, frozen=True):
     service_directory: str = ""
     addresses: NodeAddresses = {}
     survivor_position: int | None = None
+    tables: LocalTables | None = None
 
 
 class Reroute(msgspec.Struct, frozen=True):
@@ -185,7 +188,7 @@ class StorageState(msgspec.Struct, frozen=True):
 
 
 class NodeLoad(msgspec.Struct, omit_defaults=True):
-    """What the fleet scales a cluster and routes its clients by. Only members report the fields from `size_bytes` on.
+    """What the fleet scales a cluster and routes its clients by. Only members report on the journal and the tables.
 
     Attributes:
         busy: The share of its time, from 0 to 1, in which the node has run or waited for a core.
@@ -203,6 +206,8 @@ class NodeLoad(msgspec.Struct, omit_defaults=True):
         has_slow_disk: Its disk is much slower than those of a majority (`journal.raft.slowness`).
         has_slow_network: It needs a link that is slow, loses packets or keeps failing to reach a majority.
         has_been_slow: It still counts as slow for either reason, although it may have been idle or quick since.
+        cores, cores_max: The share of a core that it has used, and that its CPU quota lets it use. A node of release
+            0.2.0 reports neither.
     """
 
     busy: Annotated[float, msgspec.Meta(ge=0, le=1)] = 0.0
@@ -222,6 +227,13 @@ class NodeLoad(msgspec.Struct, omit_defaults=True):
     has_slow_disk: bool = False
     has_slow_network: bool = False
     has_been_slow: bool = False
+    cores: Annotated[float, msgspec.Meta(ge=0, le=1)] = 0.0
+    cores_max: Annotated[float, msgspec.Meta(ge=0, le=1)] = 0.0
+
+    @property
+    def used(self) -> float:
+        """Return the share of its capacity that it has used. Unlike `busy`, that falls when its host is overloaded."""
+        return min(self.cores / self.cores_max, 1.0) if self.cores_max else self.busy
 
 
 class Status(msgspec.Struct, frozen=True):

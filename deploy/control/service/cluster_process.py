@@ -207,7 +207,15 @@ async def _create_node(start: Start, detours: DetourNetwork) -> tuple[Node, Host
     own = machine.environment()
     network = HostedNetwork(own.network)
     environment = None if config.consensus.faults_file else dataclasses.replace(own, network=network)
-    node = Node(config, environment, hosted_as=start.number, network=network, route=detours.over, peers=start.peers)
+    node = Node(
+        config,
+        environment,
+        hosted_as=start.number,
+        network=network,
+        route=detours.over,
+        tables=start.tables,
+        peers=start.peers,
+    )
     return node, network
 
 

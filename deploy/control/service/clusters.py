@@ -41,7 +41,10 @@ from deploy.control.service.wake_file import read_wake_time
 from deploy.server.config import OWNER_VERIFIER_NAME, Config, ConfigError, MemberSetting
 from deploy.server.confinement import user_of_cluster
 from deploy.server.data.disk_space import default_reserve_bytes
+from deploy.server.data.view_rebuild import VIEW_NAME
+from deploy.server.node.secondary_messages import LocalTables
 from frontend.wire.handover import PeerEndpoint
+from journal.configuration import Peer
 from journal.durable_files import fsync_directory
 
 logger = logging.getLogger(__name__)
@@ -88,6 +91,7 @@ class Membership(msgspec.Struct, frozen=True):
         issuers: The hosts whose nodes the credentials accept, each with the fingerprint of its certificate.
         is_ranged: The cluster's tables are on storage nodes, and this node is not a member that still has them.
         survivor_position: Set while it is the only member, and continues the files of a member of an earlier journal.
+        local_member: For a secondary gateway, the member on this host, whose files it reads.
     """
 
     journal: str
@@ -102,6 +106,7 @@ class Membership(msgspec.Struct, frozen=True):
     issuers: dict[str, str] = {}
     is_ranged: bool = False
     survivor_position: int | None = None
+    local_member: MemberSetting | None = None
 
     @property
     def roles(self) -> tuple[str, ...]:
@@ -508,6 +513,13 @@ class ClusterStore:
                 for each in settings.webhook_destinations_allowed
             ),
         )
+
+    def local_tables(self, cluster: Cluster) -> LocalTables | None:
+        """Return what a secondary gateway reads, or None for any other node. Both run as the same Unix user."""
+        if cluster.membership is None or (member := cluster.membership.local_member) is None:
+            return None
+        view_path = self.directory(cluster_of(cluster.identifier)) / DATA_NAME / VIEW_NAME
+        return LocalTables(Peer(member.name, member.host, member.port), view_path)
 
     def provide_backup_key(self, cluster: Cluster) -> None:
         """Give a cluster's processes the present keys for the account's backups. This rarely writes."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from deploy.control import machine
-from deploy.control.service.channel import NodeLoad, StorageState
+from deploy.control.service.channel import BUSY_SHARES, NodeLoad, StorageState
 from deploy.server.node.gateway_sql import GatewayClient
 from deploy.server.node.server import Node
 from storage.mvcc.logical_sizes import database_bytes
@@ -19,7 +19,8 @@ class LoadMeter:
         self._node = node
         self._earlier_bytes = earlier_bytes
         self._batches: dict[int, int] = {}  # by the id() of each connection
-        self._measured = machine.monotonic(), machine.runnable_seconds()
+        self._measured = _times()
+        self._cores_max = 1.0
 
     def is_outdated(self, load: NodeLoad | None) -> bool:
         """Check whether the node's health or its voters have changed since a report. A failover waits for those."""
@@ -38,11 +39,16 @@ class LoadMeter:
         node, journal, services = self._node, self._node.journal, self._node.services
         if node.listener is None and journal.placer is None:
             return None
-        (then, before), (now, after) = self._measured, (machine.monotonic(), machine.runnable_seconds())
-        self._measured = now, after
-        # The first interval is too short to mean anything.
-        load = NodeLoad(min((after - before) / max(now - then, 1.0), 1.0), is_ready=node.is_ready)
+
+        # The first interval is too short to mean anything. A quota can change, but matters only to a node that works.
+        before, self._measured = self._measured, _times()
+        elapsed, runnable, used = (now - then for then, now in zip(before, self._measured, strict=True))
+        busy, cores = (min(seconds / max(elapsed, 1.0), 1.0) for seconds in (runnable, used))
+        if busy > BUSY_SHARES[0]:
+            self._cores_max = min(machine.cores(), 1.0)
+        load = NodeLoad(busy, is_ready=node.is_ready, cores=cores, cores_max=self._cores_max)
         load.is_stranded = node.is_stranded
+        load.uses_columns = services is not None and services.columns.was_used_within(COLUMNS_SECONDS)
         if node.listener is not None:
             connections, earlier = node.listener.connections, self._batches
             self._batches = {id(each): each.batches for each in connections}
@@ -55,7 +61,6 @@ class LoadMeter:
             load.is_ready &= not journal.remote.router.unreadable_count
         elif journal.placer is not None:
             load.size_bytes = self._earlier_bytes if (size_bytes := table_bytes(node)) is None else size_bytes
-            load.uses_columns = services is not None and services.columns.was_used_within(COLUMNS_SECONDS)
             load.storage = storage_states(journal.placer.overview())
             load.voters, slowness = node.replica.consensus.voters, node.replica.slowness
             load.has_slow_disk, load.has_slow_network = slowness.has_slow_disk, slowness.has_troubled_network
@@ -67,6 +72,10 @@ class LoadMeter:
                 load.has_archive_error = bool(state.error)
                 load.awaits_base = bool(state.progress) or not any(base.is_by_range for base in state.bases)
         return load
+
+
+def _times() -> tuple[float, float, float]:
+    return machine.monotonic(), machine.runnable_seconds(), machine.cpu_seconds()
 
 
 def table_bytes(node: Node) -> int | None:

@@ -150,11 +150,11 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
             any. Only the TOML file can set them.
         host_lost_seconds: The members on a host that has been silent for this long are replaced on other hosts.
         gateways_max, storage_nodes_max: How many gateways and storage nodes a fleet may give a cluster in each of its
-            regions. 0 means none. Gateways need storage nodes, and a cluster needs both to outgrow a host.
+            regions. 0 means none. A cluster needs both to outgrow a host.
         grow_seconds, shrink_seconds: How long a cluster must be busy before it gets another gateway, and how long its
             load must be low before it loses one.
-        storage_node_bytes: A cluster in a fleet gets two storage nodes per region at this size, and another for each
-            further half of it. With a `backup_target`, at most an eighth of its smallest member's disk.
+        storage_node_bytes: A cluster that outgrows a host gets a storage node per region for each half of this size,
+            and at least two. At most an eighth of its smallest member's disk counts.
         faults_file: For testing. JSON file with the faults that `boreal sandbox` injects into a host and all its nodes.
             `--regions` sets it.
     """

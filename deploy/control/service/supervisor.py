@@ -733,6 +733,7 @@ class Supervisor:
             service_directory=str(self._settings.directory),
             addresses=self._hooks.addresses(record),
             survivor_position=record.membership.survivor_position if record.membership is not None else None,
+            tables=self._store.local_tables(record),
         )
 
     async def _follow(self, cluster: _Cluster, process: _Process, record: Cluster) -> None:

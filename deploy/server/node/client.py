@@ -68,7 +68,8 @@ class Client(JournalPart):
             port = listening.sockets[0].getsockname()[1]
         self.address = Peer(node.name, host, port)
         members = node.peers if context.secondary is None else context.secondary.members
-        client = self.client = JournalClient(self.endpoint, members, predicts=node.runs_sql)
+        nearest = node.name if context.tables is None else context.tables.owner.name
+        client = self.client = JournalClient(self.endpoint, members, predicts=node.runs_sql, nearest=nearest)
         self.lifetime = client.lifetime
         try:
             await client.start(CONNECT_SECONDS_MAX)

@@ -18,7 +18,7 @@ from deploy.server.config import Config, ConfigError
 from deploy.server.data.disk_space import DiskSpace
 from deploy.server.data.scrub import Scrubber
 from deploy.server.node.memory import MemoryGuard
-from deploy.server.node.secondary_messages import Setup
+from deploy.server.node.secondary_messages import LocalTables, Setup
 from journal.channel import Endpoint
 from journal.environment import Environment
 from journal.errors import BorealError
@@ -37,7 +37,7 @@ class NodeContext:
 
     Args:
         fail: Stops the node because of an error.
-        hosted_as, secondary: See `Node`.
+        hosted_as, secondary, tables: See `Node`.
 
     Attributes:
         closing: Runs its callbacks in reverse order when the node stops, or when its start fails.
@@ -56,12 +56,14 @@ class NodeContext:
         fail: Callable[[BaseException], None],
         hosted_as: int,
         secondary: Setup | None = None,
+        tables: LocalTables | None = None,
     ) -> None:
         self.config = config
         self.environment = environment
         self.fail = fail
         self.hosted_as = hosted_as
         self.secondary = secondary
+        self.tables = tables if secondary is None else secondary.tables
         self.directory = Path(config.node.data_directory)
         self.retention_us = round(config.retention.retention_hours * HOUR_US)
         self.memory = MemoryGuard(config.limits.memory_bytes)

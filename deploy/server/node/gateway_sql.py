@@ -45,7 +45,7 @@ class GatewayClient(Client):
 
     def _open_view(self, path: Path, seed: Seed) -> StorageView:
         cache_bytes, timeout_seconds = self.config.limits.cache_bytes, self.config.ranges.storage_timeout_seconds
-        main = self.context.secondary.tables if self.context.secondary else None
+        tables = self.context.tables
         self.remote = GatewayView(
             path,
             seed,
@@ -53,20 +53,17 @@ class GatewayClient(Client):
             cache_bytes=cache_bytes,
             timeout_seconds=timeout_seconds,
             later=write_behind,
-            new_store=DirectStore if main is not None and ENABLED.direct_reads else RemoteStore,
+            new_store=DirectStore if tables is not None and ENABLED.direct_reads else RemoteStore,
         )
-        if main is not None:
-            self.remote.router.pin(one_range(main, self.config.node.region))
+        if tables is not None:
+            self.remote.router.pin(one_range(tables.owner, self.config.node.region))
         self.context.closing.callback(self.remote.close)
         return self.remote.view
 
     async def _follow(self) -> None:
         client, view, context = self.client, self.view, self.context
         position, commit_ts, _ = view.frontier
-        is_local = (
-            context.secondary is not None and context.secondary.tables is not None
-        )  # its member is on the same host
-        address = self.address if ENABLED.feed_relays and not is_local else None
+        address = self.address if ENABLED.feed_relays and context.tables is None else None  # or its member is near
         client.want(KEYS if ENABLED.feed_shares and not isinstance(view.store, DirectStore) else EVERYTHING)
         client.subscribe(self.remote.apply, position, commit_ts=commit_ts, rows=False, address=address)
         self.log = RemoteEventLog(client)
@@ -85,10 +82,10 @@ class GatewayClient(Client):
                 await asyncio.wait_for(self.lease.release(), RELEASE_SECONDS_MAX)
 
     def run(self) -> None:
-        """Start maintaining the system view, and following the files of a secondary process's main process."""
+        """Start maintaining the system view, and following the files of the member on this host."""
         self.maintain_view(self.view)
-        if isinstance(store := self.view.store, DirectStore) and (setup := self.context.secondary):
-            self.context.spawn(FileRefresher(store, setup.view_path, self.config.limits.cache_bytes).run())
+        if isinstance(store := self.view.store, DirectStore) and (tables := self.context.tables):
+            self.context.spawn(FileRefresher(store, tables.view_path, self.config.limits.cache_bytes).run())
             self._read_ahead(store)
 
     def _read_ahead(self, store: DirectStore) -> None:
@@ -98,7 +95,7 @@ class GatewayClient(Client):
             self.lifetime.later(POLL_SECONDS, partial(self._read_ahead, store))
 
     def has_unerased_files(self, before_us: int) -> bool:
-        """Check whether this process may still read files of the main process that have history from before a time."""
+        """Check whether this process may still read files of its member that have history from before a time."""
         store = self.view.store
         return isinstance(store, DirectStore) and store.erased_us < before_us
 

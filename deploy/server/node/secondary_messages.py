@@ -17,6 +17,13 @@ Order = Literal["client", "reload", "reload certificate"]
 """What the main process sends after the `Setup`. A client's socket accompanies `client`."""
 
 
+class LocalTables(NamedTuple):
+    """A member on the same host that has all tables, and the directory of its storage view, which a gateway reads."""
+
+    owner: Peer
+    view_path: Path
+
+
 class Setup(NamedTuple):
     """The first message to a secondary process.
 
@@ -25,8 +32,7 @@ class Setup(NamedTuple):
         process_count: The number of the node's processes, including the main one.
         config: The settings of a stateless gateway that has the node's name and certificates.
         members: The journal's members, with the main process if it is one.
-        tables: The main process if it has the tables, or None if storage nodes have them.
-        view_path: The directory of the storage view of the main process.
+        tables: Those of the main process, or None if storage nodes have them.
         socket_directory: The directory of the `LocalNetwork`, or None if the cluster's network is used.
         shared_file: The file of the `SharedMemory`.
         reserve_bytes: The free disk space at which the main process refuses writes.
@@ -38,8 +44,7 @@ class Setup(NamedTuple):
     process_count: int
     config: Config
     members: list[Peer]
-    tables: Peer | None
-    view_path: Path
+    tables: LocalTables | None
     socket_directory: Path | None
     shared_file: Path
     reserve_bytes: int

@@ -55,7 +55,8 @@ async def _run(setup: Setup, channel: Channel) -> int:
             await node.stop()
         for task in tasks:
             task.cancel()
-    if isinstance(node.fatal, DamagedView) and node.fatal.is_proven and f"view {setup.view_path}:" in str(node.fatal):
+    is_in_main_files = setup.tables is not None and f"view {setup.tables.view_path}:" in str(node.fatal)
+    if isinstance(node.fatal, DamagedView) and node.fatal.is_proven and is_in_main_files:
         return EXIT_VIEW  # only the main process can have its storage view rebuilt
     return 0 if node.fatal is None else EXIT_FAILURE
 

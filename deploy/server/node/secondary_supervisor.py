@@ -36,7 +36,15 @@ from deploy.server.node.client_tls import certificate_files
 from deploy.server.node.exit_status import EXIT_VIEW
 from deploy.server.node.journal_part import JournalPart
 from deploy.server.node.member import Member
-from deploy.server.node.secondary_messages import REPORT_SECONDS, Order, Report, Setup, SharedMemory, process_name
+from deploy.server.node.secondary_messages import (
+    REPORT_SECONDS,
+    LocalTables,
+    Order,
+    Report,
+    Setup,
+    SharedMemory,
+    process_name,
+)
 from deploy.server.node.secondary_tables import WholeView
 from deploy.server.node.sql_part import SqlPart
 from frontend.offload.channel import PICKLE
@@ -120,7 +128,7 @@ class SecondaryProcesses:
         self._listener.share_count = partial(self._shared.share, 0)
         self._listener.hand_over = self._hand_over
         if context.config.node.has_all_tables:
-            WholeView(journal, self._shared)
+            WholeView(journal, self._shared.position)
 
     def _new_memory(self, size_bytes: int) -> Path:
         descriptor = system.open_memory("secondary processes")
@@ -221,9 +229,8 @@ class SecondaryProcesses:
         process.kill(exited.set)
         await exited.wait()
         if process.status == EXIT_VIEW:
-            self._context.fail(
-                DamagedView(f"view {setup.view_path}: secondary process {secondary.number} found corruption")
-            )
+            path = self._sql.services.view.path
+            self._context.fail(DamagedView(f"view {path}: secondary process {secondary.number} found corruption"))
         ending = "has hung" if secondary.missed_count >= HUNG_REPORTS else f"has exited with status {process.status}"
         return time.monotonic() - (started_at or time.monotonic()), ending
 
@@ -261,8 +268,7 @@ class SecondaryProcesses:
             count,
             config,
             members,
-            main if node.has_all_tables else None,
-            self._sql.services.view.path,
+            LocalTables(main, self._sql.services.view.path) if node.has_all_tables else None,
             None if node.members else self._directory,
             self._shared_file,
             self._context.disk.reserve_bytes,

@@ -1,4 +1,4 @@
-"""The main process as the only storage node of its secondary processes. It answers what its files cannot."""
+"""A member as the only storage node of its secondary processes or gateways. It answers what its files cannot."""
 
 from __future__ import annotations
 
@@ -6,11 +6,10 @@ import sys
 from collections.abc import Callable, Hashable, Sequence
 
 from deploy.server.node.journal_part import JournalPart
-from deploy.server.node.secondary_messages import SharedMemory
 from journal.configuration import Peer
 from journal.errors import NodeFatal
 from journal.event import Event
-from storage.direct.refresh import serve_flushes
+from storage.direct.refresh import IS_CURRENT, serve_flushes
 from storage.ranges.range_map import END_KEY, FIRST_KEY, KeyRange, RangeMap, RangeReplica, StorageNodeRecord
 from storage.ranges.read_server import ReadServer
 from storage.view import StorageView
@@ -27,11 +26,14 @@ class WholeView:
 
     Create it after the SQL part, and before the journal part runs: it adds the secondary processes' snapshots to the
     node's own.
+
+    Args:
+        position: See `SharedMemory`. Without it, applying events costs nothing more until the first read arrives.
     """
 
     room_bytes = sys.maxsize  # the journal refuses writes when the disk is full, as it does without secondary processes
 
-    def __init__(self, journal: JournalPart, shared: SharedMemory) -> None:
+    def __init__(self, journal: JournalPart, position: memoryview | None = None) -> None:
         assert journal.view is not None
         assert journal.endpoint is not None
         self.views = (journal.view,)
@@ -41,14 +43,22 @@ class WholeView:
         self._holds: dict[Hashable, int] = {}
         own_snapshot = journal.oldest_snapshot
         journal.oldest_snapshot = lambda: min([own_snapshot(), *self._holds.values()])
-        self._position = shared.position
-        self._applied(())
-        journal.view.observers = (self._applied, *journal.view.observers)  # first, because others answer clients
+        self._position, self._is_observing = position, False
+        if position is not None:
+            self._observe()
         journal.context.closing.callback(ReadServer(journal.endpoint, self).close)
         serve_flushes(journal.endpoint, self)
+        journal.endpoint.serve(IS_CURRENT, lambda channel, _, reply: reply(journal.has_joined))
+
+    def _observe(self) -> None:
+        [view], self._is_observing = self.views, True
+        view.observers = (self._applied, *view.observers)  # first, because others answer clients
+        self._applied(())
 
     def replica_for(self, key: bytes) -> StorageView:
         """Return the storage view, which has every key."""
+        if not self._is_observing:
+            self._observe()
         return self.views[0]
 
     def hold_snapshot(self, owner: Hashable, snapshot: int | None) -> None:
@@ -66,6 +76,7 @@ class WholeView:
         self._fail(error)
 
     def _applied(self, events: Sequence[Event]) -> None:
-        self._position[0] = self.views[0].frontier.position
+        if self._position is not None:
+            self._position[0] = self.views[0].frontier.position
         for callback in self.on_progress:
             callback()

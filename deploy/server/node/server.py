@@ -82,7 +82,7 @@ from deploy.server.node.journal_part import JournalPart
 from deploy.server.node.member import Member
 from deploy.server.node.memory import with_memory_shares
 from deploy.server.node.process import encryption_problems, kms_key_in_use
-from deploy.server.node.secondary_messages import Setup
+from deploy.server.node.secondary_messages import LocalTables, Setup
 from deploy.server.node.secondary_network import LocalNetwork
 from deploy.server.sandbox.faults import Faults, FaultyNetwork, SkewedClock
 from deploy.server.sandbox.faulty_disk import FaultyDisk, FaultySynchronizer
@@ -125,6 +125,7 @@ class Node:
         network: Replaces the host's network if `environment` is None.
         route: Returns the network to use, given that of the environment with its injected faults.
         secondary: Makes this a secondary process of another node. It then has no port for clients and no admin API.
+        tables: In a fleet, makes a gateway read the files of the member on its host, as a secondary process does.
         peers: In a fleet, the endpoints of the cluster in its other regions.
 
     Attributes:
@@ -147,6 +148,7 @@ class Node:
         network: Network | None = None,
         route: Callable[[Network], Network] = lambda network: network,
         secondary: Setup | None = None,
+        tables: LocalTables | None = None,
         peers: tuple[PeerEndpoint, ...] = (),
     ) -> None:
         self._peers = peers
@@ -161,7 +163,7 @@ class Node:
         )
         environment = environment or _environment(self._faults, network)
         environment = dataclasses.replace(environment, network=route(environment.network))
-        self._context = NodeContext(config, environment, self._fail, hosted_as, secondary)
+        self._context = NodeContext(config, environment, self._fail, hosted_as, secondary, tables)
         self.stopped = asyncio.Event()
         self.fatal: BaseException | None = None
         self.sql: SqlPart | None = None
@@ -369,6 +371,10 @@ class Node:
             from deploy.server.node.secondary_supervisor import SecondaryProcesses
 
             self.secondaries = SecondaryProcesses(self.journal, sql)
+        elif self._context.hosted_as and node.members and node.has_all_tables:
+            from deploy.server.node.secondary_tables import WholeView  # already loaded by the fork server
+
+            WholeView(self.journal)  # for the gateways that the fleet may start on this host
         return pg_host
 
     async def stop(self, *, has_quorum: bool = True) -> None:

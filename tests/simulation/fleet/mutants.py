@@ -139,6 +139,17 @@ MUTANTS = {
             Edit(f"{_CONTROL}.proxy:Proxy._is_replaced", "loads.is_behind(node, near, seconds)", "False"),
         ],
     ),
+    # ---- growth, for which `test_growth.py` has the checks ----
+    "growth_by_waiting": Mutant(
+        "",
+        "A cluster grows because its nodes wait for the cores of an overloaded host.",
+        [Edit(f"{_CONTROL}.scaling:Scaler.step", "load.used for load", "load.busy for load")],
+    ),
+    "files_without_feed": Mutant(
+        "",
+        "A secondary gateway reads its member's files without the commits that those still lack.",
+        [Edit("storage.direct.unflushed:UnflushedWrites.add", "or not writes", "or writes")],
+    ),
     # ---- faults of release 0.2.0 ----
     "stop_on_stale_rejections": Mutant(
         "4ede32ed2",

@@ -241,7 +241,7 @@ def load_in_bulk(fleet: Fleet, ledger: Ledger, table: str, byte_count: int) -> N
 
 
 def rush(fleet: Fleet, clients: list[Client], seconds: float) -> list[Client]:
-    """Keep a cluster's nodes in one region busy, so that it gets storage nodes and gateways, and later loses them.
+    """Keep a cluster's nodes in one region busy, so that it gets gateways, and later loses them.
 
     Return the additional clients, which are then idle but keep their connections, like a pool.
     """

@@ -60,7 +60,8 @@ class Machine(machine.Machine):
         return 65_536
 
     def runnable_seconds(self) -> float:
-        return self.cpu_seconds()
+        process = kernel.current.process
+        return self.cpu_seconds() + (process.waited_seconds if isinstance(process, NodeProcess) else 0.0)
 
     def temporary_bytes(self, workers: Iterable[int]) -> int:
         return 0
@@ -78,12 +79,13 @@ class NodeProcess(Process):
     Attributes:
         is_forwarder: The node has stopped, and its process only keeps the connections of sessions that have moved.
         stopping_since: When its node has begun to stop, or infinity if that is not in progress.
+        waited_seconds: For how long it claims to have waited for a core.
     """
 
     def __init__(self, start: Start, end: Any, parent: Process) -> None:
         self.start, settings = start, start.config.node
         self.identifier = Path(settings.data_directory).parent.name
-        self.stopping_since = math.inf
+        self.stopping_since, self.waited_seconds = math.inf, 0.0
         self.is_system, self.is_forwarder = self.identifier == SYSTEM, False
         super().__init__(parent.computer, f"{self.identifier[:4]}/{settings.name}", self._run, parent)
         self._descriptor = sockets.open_descriptor(end.endpoint, self)

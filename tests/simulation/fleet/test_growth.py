@@ -13,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 from unittest.mock import patch
 
+import psycopg
 import pytest
 
 from deploy.control.fleet import conversion
@@ -26,14 +27,15 @@ from deploy.server.backup.encryption import new_key
 from deploy.server.backup.listing import EVENTS, FILES
 from tests.deploy.control.fleet import test_growth
 from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST
-from tests.simulation.fleet import faults, programs
+from tests.simulation.fleet import faults, mutants, programs
 from tests.simulation.fleet.launcher import simulated
 from tests.simulation.fleet.random_run import LARGE_BYTES
 from tests.simulation.fleet.scenarios import Fleet, until
 from tests.simulation.fleet.system.boreal import BUCKET_URL, KMS_KEY
 from tests.simulation.fleet.trace import trace
 
-pytestmark = [pytest.mark.release, pytest.mark.timeout(900)]
+pytestmark = pytest.mark.timeout(900)
+release = pytest.mark.release
 
 PATIENTLY = {"Delay": 0.2, "MaxAttempts": 300}
 SETTINGS: dict[str, Any] = {
@@ -41,7 +43,6 @@ SETTINGS: dict[str, Any] = {
     "grow_seconds": 2,
     "shrink_seconds": 5,
     "gateways_max": 2,
-    "storage_node_bytes": 2 << 20,
     "cluster_settings": {"range_bytes_max": 1 << 20},
 }
 
@@ -53,9 +54,17 @@ class Shop(test_growth.Shop):
         until(condition)
         trace(what)
 
+    def fill(self) -> None:
+        self.run("CREATE TABLE bulk AS SELECT g, repeat(md5(g::text), 30) FROM generate_series(1, 2600) g")
+
+    def drop_bulk(self) -> None:
+        """Undo `fill`, and keep the cluster awake until it has noticed. A sleeping cluster does not shrink."""
+        self.run("DROP TABLE bulk")
+        self.wait("shrinking", lambda: self.run("SELECT 1") and not self.extras("storage"))
+
     @contextlib.contextmanager
-    def load(self, user_count: int, pause_seconds: float = 0.0) -> Iterator[None]:
-        """Keep some sessions active, and have the nodes of their region report that they are busy."""
+    def load(self, user_count: int, pause_seconds: float = 0.0, granted_share: float = 1.0) -> Iterator[None]:
+        """Keep some sessions active, and the nodes of their region busy. They wait for a core in the other share."""
         done = threading.Event()
 
         def work() -> None:
@@ -63,7 +72,9 @@ class Shop(test_growth.Shop):
                 while not done.wait(0.25):
                     session.execute("SELECT 1")
                     for node in nodes():
-                        node.cpu_seconds += 0.24 / user_count * (node.computer.region == EAST)
+                        seconds = 0.24 / user_count * (node.computer.region == EAST)
+                        node.cpu_seconds += seconds * granted_share
+                        node.waited_seconds += seconds * (1 - granted_share)
 
         assert isinstance(self.fleet, Fleet)
         nodes = self.fleet.simulated.running_nodes
@@ -77,8 +88,94 @@ class Shop(test_growth.Shop):
             each.result()
 
 
+def _check_overload(shop: Shop) -> None:
+    with shop.load(4, granted_share=0.4):
+        time.sleep(5 * SETTINGS["grow_seconds"])
+        extras = shop.extras()
+    assert not extras, "the cluster has grown"
+
+
+def _check_secondary_gateway(shop: Shop) -> psycopg.Connection[tuple[Any, ...]]:
+    """Have the cluster grow, and return a session at a gateway that has seen commits before and after its start."""
+    with shop.load(4):
+        shop.wait("a gateway", lambda: shop.extras("gateway"))
+        session = shop.gateway_session()
+    assert {node.is_secondary for node in shop.extras()} == {True}
+
+    time.sleep(2)  # The gateway now reads files, which lack the next commit.
+    shop.run("UPDATE item SET name = 'new' WHERE id = 7")
+    names = session.execute("SELECT name FROM item WHERE id IN (6, 7) ORDER BY id").fetchall()
+    assert names == [("6",), ("new",)], "the gateway has read an old row"
+    return session
+
+
+@pytest.mark.slow
+@simulated
+def test_a_cluster_grows_with_its_own_load_and_not_with_that_of_its_host() -> None:
+    with Fleet(EAST, OHIO, WEST, **SETTINGS) as fleet:
+        _check_overload(shop := Shop(fleet, fleet.pair()[0]))
+        _check_secondary_gateway(shop).close()
+        shop.check_shrunk()
+
+
+@release
+@pytest.mark.parametrize(
+    ("name", "check", "message"),
+    [
+        ("growth_by_waiting", _check_overload, "has grown"),
+        ("files_without_feed", _check_secondary_gateway, "an old row"),
+    ],
+)
+@simulated
+def test_a_mutant_of_growth_is_noticed(name: str, check: Callable[[Shop], object], message: str) -> None:
+    mutants.install(name)
+    with Fleet(EAST, OHIO, WEST, **SETTINGS) as fleet, pytest.raises(AssertionError, match=message):
+        check(Shop(fleet, fleet.pair()[0]))
+
+
+@release
+@simulated
+def test_a_secondary_gateway_outlives_a_crash_of_its_member_and_goes_with_its_host() -> None:
+    with Fleet(EAST, EAST, OHIO, WEST, **SETTINGS, profile="postgres") as fleet:
+        shop = Shop(fleet, fleet.pair()[0])
+        with _check_secondary_gateway(shop) as session:
+            gateway = shop.extras()[0]
+            computer, nodes = fleet.simulated.host_named(gateway.host).computer, fleet.simulated.running_nodes()
+            [member] = [it for it in nodes if (it.computer, it.identifier) == (computer, shop.cluster["identifier"])]
+            with session.transaction():
+                session.execute("UPDATE item SET name = 'open' WHERE id = 1")
+                member.kill()
+                time.sleep(10)
+
+            # The feed has no rows of a large transaction, so they come from the new member and then from its files.
+            shop.run("CREATE TABLE bulk AS SELECT g, repeat(md5(g::text), 30) FROM generate_series(1, 30000) g")
+            for _ in range(3):
+                query = "SELECT count(repeat), min(name) FROM bulk, item WHERE id = 1"
+                assert session.execute(query).fetchone() == (30000, "open")
+                time.sleep(2)
+
+            session.execute("UNLISTEN *")
+            ask(fleet.data(0), DRAIN, (gateway.host, True))
+            shop.wait("members alone", lambda: session.execute("SELECT 1") and not shop.extras())
+            assert session.execute(query).fetchone() == (30000, "open")
+
+
+@release
+@simulated
+def test_a_busy_cluster_with_a_secondary_gateway_is_converted() -> None:
+    with Fleet(*[EAST] * 3, **SETTINGS, backup_target=BUCKET_URL, profile="postgres") as fleet:
+        shop = Shop(fleet, _convertible_cluster(fleet))
+        with shop.load(4):
+            shop.wait("a gateway", lambda: shop.extras("gateway"))
+            _convert(fleet, shop.cluster, "ranged")
+        assert not any(node.is_secondary for node in shop.extras())
+        assert shop.run("SELECT count(*) FROM bulk") == [(300,)]
+
+
+@release
 @simulated
 def test_faults_of_a_grown_cluster() -> None:
+    vars(conversion)["full_bytes_max"] = lambda *_: 4 << 20  # `fill` then adds storage nodes, and converts nothing
     with Fleet(EAST, EAST, EAST, OHIO, WEST, **SETTINGS, host_lost_seconds=15) as fleet:
         shop = Shop(fleet, fleet.pair()[0])
         shop.fill()
@@ -124,6 +221,7 @@ def test_faults_of_a_grown_cluster() -> None:
         shop.check_shrunk()
 
 
+@release
 @pytest.mark.parametrize("key", ["kms_key", "restore_public_key"])
 @simulated
 def test_a_new_branch_of_a_large_encrypted_cluster_is_branched(key: str) -> None:
@@ -152,6 +250,7 @@ def _convert(fleet: Fleet, cluster: dict[str, Any], layout: str) -> None:
     until(lambda: fleet.run(0, cluster, "SELECT 1") and fleet.placement_of(0, cluster).layout == layout)
 
 
+@release
 @simulated
 def test_a_branch_succeeds_if_its_source_is_converted_meanwhile() -> None:
     def create_late(order: CloneOrder) -> object:
@@ -167,6 +266,7 @@ def test_a_branch_succeeds_if_its_source_is_converted_meanwhile() -> None:
         assert fleet.run(0, branch, "SELECT count(*) FROM bulk") == [(300,)]
 
 
+@release
 @simulated
 def test_an_eviction_is_finished_if_its_cluster_is_converted_meanwhile() -> None:
     def members() -> dict[str, str]:
@@ -187,6 +287,7 @@ def test_an_eviction_is_finished_if_its_cluster_is_converted_meanwhile() -> None
         assert evicting.name not in members()
 
 
+@release
 @simulated
 def test_all_processes_are_killed_at_each_step_of_the_conversion() -> None:
     def step() -> tuple[str, int]:

@@ -564,7 +564,7 @@ def overwrite(directory: Path) -> None:
 
 def grown_shop(layout: str) -> tuple[Disaster, str, int]:
     """Return a fleet with a cluster that has storage nodes, its identifier, and the number of rows in `bulk`."""
-    settings: dict[str, Any] = {"storage_node_bytes": 2 << 20, "gateways_max": 1, "grow_seconds": 2}
+    settings: dict[str, Any] = {"gateways_max": 1, "grow_seconds": 2}
     disaster = Disaster(EAST, EAST, OHIO, OHIO, WEST, backup_target=BUCKET_URL, **settings)
     fleet, row_count = disaster.fleet, 300 if layout == "ranged" else 3000
     shop = disaster.create("shop")
@@ -573,6 +573,8 @@ def grown_shop(layout: str) -> tuple[Disaster, str, int]:
     )
     if layout == "ranged":
         vars(conversion)["DISK_PARTS"] = fleet.hosts[0].computer.disk_bytes // LARGE_BYTES
+    else:
+        vars(conversion)["DISK_PARTS"] = fleet.hosts[0].computer.disk_bytes // (5 << 20)  # more than half, but not all
 
     def has_grown() -> bool:
         disaster.run("shop", "SELECT 1")

@@ -118,6 +118,19 @@ def test_members_restart_one_at_a_time_and_new_ones_get_no_tables() -> None:
     assert [node.has_tables for node in plan(placement, capacity("ea1")).nodes] == [False] * 4
 
 
+def test_a_member_keeps_its_tables_for_the_sessions_of_its_secondary_gateway() -> None:
+    secondary = Node(1005, "ec1", GATEWAY, "leaving", is_secondary=True)
+    old = replace(CONVERTING, extras=(*CONVERTING.extras, secondary))
+    load_of = (dict.fromkeys(old.all_nodes, REPORT) | {secondary: replace(REPORT, client_count=1)}).__getitem__
+    waiting, idle = next_placement(old, capacity(), load_of, ()), next_placement(old, capacity(), load_of, [secondary])
+    assert ([node.has_tables for node in waiting.nodes], waiting.extras) == ([True, False, True], old.extras)
+    assert ([node.has_tables for node in idle.nodes], idle.extras) == ([True, True, False], CONVERTING.extras)
+
+    # Its clients need a gateway that outlasts the tables.
+    alone = replace(old, extras=(*STORES, replace(secondary, state="member")))
+    assert next_placement(alone, capacity(), lambda _: REPORT, ()) == alone
+
+
 def test_only_confirmed_copies_in_two_zones_are_safe() -> None:
     unknown: Any = dict.fromkeys(
         ("address", "is_draining", "replicas", "size_bytes", "disk_free_bytes", "disk_total_bytes")

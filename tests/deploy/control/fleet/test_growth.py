@@ -31,8 +31,6 @@ SETTINGS = {
     "shrink_seconds": 5,
     "gateways_max": 2,
     "cluster_settings.slice_ms_max": 1000,  # on a slow machine, forked workers would take the load
-    "storage_node_bytes": 2 << 20,
-    "cluster_settings.range_bytes_max": 1 << 20,
 }
 
 
@@ -46,14 +44,6 @@ class Shop:
 
     def run(self, statement: str) -> list[tuple[Any, ...]]:
         return self.fleet.run(min(self.fleet.services), self.cluster, statement)
-
-    def fill(self) -> None:
-        self.run("CREATE TABLE bulk AS SELECT g, repeat(md5(g::text), 30) FROM generate_series(1, 2600) g")
-
-    def drop_bulk(self) -> None:
-        """Undo `fill`, and keep the cluster awake until it has noticed. A sleeping cluster does not shrink."""
-        self.run("DROP TABLE bulk")
-        self.wait("shrinking", lambda: self.run("SELECT 1") and not self.extras("storage"))
 
     def extras(self, role: str = "", state: str = "member") -> list[Node]:
         nodes = [node for each in self.fleet.status().placements for node in each.extras]
@@ -117,24 +107,16 @@ def test_rising_and_falling_load(tmp_path: Path) -> None:
         shop.wait("asleep", lambda: not shop.extras())
         with shop.load(1, pause_seconds=1.0):
             with shop.load(24):
-                shop.wait("storage nodes", lambda: len(shop.extras("storage")) == 2)
-                shop.wait("two gateways commit", lambda: shop.used_gateway_count() >= 2)
-                assert [fleet.regions[shop.host_of(node)] for node in shop.extras()] == [EAST] * 4
+                shop.wait("a gateway commits", shop.used_gateway_count)
+                assert {(node.slot.region, node.is_secondary) for node in shop.extras()} == {(EAST, True)}
                 session = shop.gateway_session()
             with session:
                 session.execute("CREATE TEMPORARY TABLE kept AS SELECT 1; LISTEN news")
-                shop.wait("one gateway waits", lambda: not shop.extras("gateway") and len(shop.extras()) == 3)
+                shop.wait("one gateway waits", lambda: not shop.extras("gateway") and len(shop.extras()) == 1)
                 shop.run("NOTIFY news")
                 assert len(list(session.notifies(stop_after=1))) == 1
                 assert session.execute("SELECT count(*) FROM kept, item").fetchone() == (1000,)
             shop.wait("shrunk under light load", lambda: not shop.extras())
-            shop.fill()
-            shop.wait("large", lambda: len(shop.extras("storage")) == 3)
-            assert sorted(map(shop.host_of, shop.extras())) == [0, 1, 2]
-        fleet.sleep()
-        assert len(shop.extras("storage")) == 3
-        assert shop.run("SELECT count(*) FROM bulk") == [(2600,)]
-        shop.drop_bulk()
         shop.check_shrunk()
 
 

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import math
+import os
 import random
-from collections import Counter
 from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from deploy.control.fleet.placement import Capacity, Disk
 from deploy.control.fleet.scaling import BUILDS_MAX, Conditions, Scaler, sessions_to_shed
@@ -22,15 +24,16 @@ GIB = 1 << 30
 
 
 class Region:
-    """A cluster with one member in the region `e`, whose clients need `cores` in all."""
+    """A cluster with `member_hosts` in the region `e`. Its clients use the first member, and need `cores` in all."""
 
-    def __init__(self, **settings: Any) -> None:
+    def __init__(self, member_hosts: str = "ea1", **settings: Any) -> None:
         self.settings = ServiceSettings(grow_seconds=3, shrink_seconds=10, storage_node_bytes=10 * GIB, **settings)
-        self.scaler, self.placement = Scaler(self.settings, SLOT), Placement("shop", (SLOT,), (Node(1, "ea1", SLOT),))
+        members = tuple([Node(number, host, SLOT) for number, host in enumerate(member_hosts.split(), 1)])
+        self.scaler, self.placement = Scaler(self.settings, SLOT), Placement("shop", (SLOT,), members)
         self.now = self.cores = self.size_bytes = self.staying_count = self.build_count = 0
-        self.client_count, self.free_bytes, self.uses_columns, self.is_built = 10, 1000 * GIB, False, True
+        self.client_count, self.free_bytes, self.full_bytes_max = 10, 1000 * GIB, math.inf
         self.unwanted, self.silent = set[str](), set[str]()
-        self.host_cores: dict[str, float] = {}
+        self.host_cores, self.cores_max, self.granted_share = 16.0, 1.0, 1.0
 
     def nodes(self, role: str) -> list[Node]:
         return [node for node in self.placement.extras if node.slot.role == role]
@@ -38,7 +41,10 @@ class Region:
     def load_of(self, node: Node) -> NodeLoad:
         busy = min(self.cores / (1 + sum(each.state == "member" for each in self.nodes("gateway"))), 1)
         clients = self.staying_count if node.state == "leaving" else self.client_count
-        return NodeLoad(busy, clients, node.host not in self.silent, clients, uses_columns=self.uses_columns)
+        if node in self.placement.nodes[1:] or node.state == "leaving":
+            busy, clients = 0, clients * (node.state == "leaving")
+        cores = busy * self.cores_max * self.granted_share
+        return NodeLoad(busy, clients, node.host not in self.silent, clients, cores=cores, cores_max=self.cores_max)
 
     def run(self, seconds: int = 100, **changes: object) -> tuple[int, int]:
         """Return the numbers of (gateways, storage nodes) after this time."""
@@ -48,60 +54,98 @@ class Region:
         for _ in range(seconds):
             self.now += 1
             storage = {
-                node.name: StorageState(int(node.state != "leaving"), is_complete=self.is_built and node.host in up)
+                node.name: StorageState(int(node.state != "leaving"), is_complete=node.host in up)
                 for node in self.nodes("storage")
             }
-            busy = Counter(node.host for node in (*self.placement.nodes, *self.nodes("gateway")) if self.host_cores)
-            builds = dict.fromkeys(HOSTS, self.build_count)
-            fleet = Conditions(self.now, capacity, busy, builds, self.load_of, self.host_cores)
+            sql_nodes = (*self.placement.nodes, *self.nodes("gateway"))
+            busy = {name: sum(self.load_of(it).cores for it in sql_nodes if it.host == name) for name in HOSTS}
+            builds, cores = dict.fromkeys(HOSTS, self.build_count), dict.fromkeys(HOSTS, self.host_cores)
+            fleet = Conditions(self.now, capacity, busy, builds, self.load_of, cores)
             member = NodeLoad(size_bytes=self.size_bytes, storage=storage)
-            self.placement = self.scaler.step(self.placement, member, fleet)
+            self.placement = self.scaler.step(self.placement, member, fleet, self.full_bytes_max)
             assert all(HOSTS[node.host].region == "e" for node in self.placement.extras)
-            assert len(self.nodes("gateway")) <= self.settings.gateways_max
-            assert self.silent or self.nodes("storage") or not self.nodes("gateway")
+            assert self.placement.layout != "full" or len(self.nodes("gateway")) <= self.settings.gateways_max
         return len(self.nodes("gateway")), len(self.nodes("storage"))
 
 
 def test_gateways_follow_the_load_and_wait_for_their_sessions() -> None:
     region = Region()
     assert region.run(2, cores=2) == region.run(cores=0.6) == (0, 0)
-    assert region.run(cores=2, is_built=False) == (0, 2)
-    assert len({HOSTS[node.host].zone for node in region.nodes("storage")}) == 2
-    assert region.run(is_built=True) == region.run(cores=1) == (2, 2)
-    assert region.run(cores=100) == (4, 2)
+    assert region.run(cores=2) == region.run(cores=1) == (2, 0)
+    assert region.run(cores=100) == (4, 0)
     grown = region.placement
-    assert region.run(cores=0, staying_count=1) == (4, 2)
+    assert {grown.local_member(node) for node in grown.extras} == {*grown.nodes}
+    assert region.run(cores=0, staying_count=1) == (4, 0)
     assert {node.state for node in region.nodes("gateway")} == {"leaving"}
     region.run(cores=100)
     assert region.placement == grown
     assert region.run(cores=0, staying_count=0) == (0, 0)
-    assert region.run(cores=100) == (4, 2)
-    assert region.run(client_count=0) == (0, 0)  # only the hosts are overloaded
+    assert region.run(cores=100) == (4, 0)
+    assert region.run(client_count=0) == (0, 0)  # the nodes only apply the commits of another region
 
 
-def test_gateways_take_the_free_cores_of_a_host_before_another_host() -> None:
+@pytest.mark.parametrize(
+    ("host_cores", "cores_max", "expected"),
+    [(1, 1, "eb1"), (2, 1, "ea1 eb1 eb1"), (4, 1, "ea1 ea1 ea1 eb1"), (2, 0.25, "ea1 ea1 ea1 ea1")],
+)
+def test_gateways_take_the_free_cores_of_their_members_hosts(host_cores: int, cores_max: float, expected: str) -> None:
+    region = Region("ea1 eb1")
+    region.run(cores=100, host_cores=host_cores, cores_max=cores_max)
+    assert [node.host for node in region.nodes("gateway")] == expected.split()
+
+
+def test_the_gateways_of_the_previous_release_are_replaced_before_their_storage_nodes_go() -> None:
+    region, roles = Region(), {"ea2": "storage", "eb1": "storage", "ec1": "gateway"}
+    extras = [Node(1001 + i, host, replace(SLOT, role=role)) for i, (host, role) in enumerate(roles.items())]
+    region.placement = replace(region.placement, extras=tuple(extras), last_extra=1003)
+    assert region.run(cores=1, staying_count=1) == (2, 2)
+    assert [(it.state, it.is_secondary) for it in region.nodes("gateway")] == [("leaving", False), ("member", True)]
+    assert region.run(staying_count=0) == (1, 0)
+
+
+def test_secondary_gateways_serve_until_a_conversion_has_others() -> None:
     region = Region()
-    region.run(cores=100, host_cores=dict.fromkeys(HOSTS, 4))
-    hosts = [node.host for node in region.nodes("gateway")]
-    assert hosts[0] == hosts[1] == "ea1" != hosts[2] == hosts[3]
+    assert region.run(cores=1, staying_count=1) == (1, 0)
+    region.placement = replace(region.placement, layout="converting")
+    assert region.run(1) == (2, 1)
+    assert region.nodes("gateway")[0].state == "member"
+    assert region.run(cores=0) == (3, 2)
+    states = [(node.state, node.is_secondary) for node in region.nodes("gateway")]
+    assert states == [("leaving", True), ("member", False), ("member", False)]
+    assert region.run(cores=100, staying_count=0) == (4, 2)
+    assert not any(node.is_secondary for node in region.placement.extras)
 
 
-def test_the_quota_of_any_enclosing_cgroup_limits_the_cores(tmp_path: Path) -> None:
-    assert usable_cores(tmp_path) == 0
-    for name, text in {
-        "proc/self/cgroup": "0::/slice/unit\n",
-        "sys/fs/cgroup/cgroup.controllers": "cpu\n",
-        "sys/fs/cgroup/slice/cpu.max": "50000 100000\n",
-        "sys/fs/cgroup/slice/unit/cpu.max": "max 100000\n",
-    }.items():
-        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / name).write_text(text)
+@pytest.mark.parametrize(
+    "files",
+    [
+        {
+            "proc/self/cgroup": "0::/slice/unit\n",
+            "slice/cpu.max": "50000 100000\n",
+            "slice/unit/cpu.max": "max 100000\n",
+        },
+        {
+            "proc/self/cgroup": "2:cpu,cpuacct:/slice/unit\n0::/\n",
+            "cpu/slice/cpu.cfs_quota_us": "5000\n",
+            "cpu/slice/cpu.cfs_period_us": "10000\n",
+            "cpu/slice/unit/cpu.cfs_quota_us": "-1\n",
+            "cpu/slice/unit/cpu.cfs_period_us": "10000\n",
+        },
+    ],
+)
+def test_the_quota_of_any_enclosing_cgroup_limits_the_cores(tmp_path: Path, files: dict[str, str]) -> None:
+    assert usable_cores(tmp_path) == len(os.sched_getaffinity(0))
+    for name, text in files.items():
+        path = tmp_path / ("" if name.startswith("proc") else "sys/fs/cgroup") / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_text(text)
     assert usable_cores(tmp_path) == 0.5
 
 
-def test_storage_nodes_follow_the_size() -> None:
+def test_storage_nodes_come_only_before_a_conversion() -> None:
     region = Region()
-    counts = [region.run(size_bytes=size * GIB)[1] for size in (9, 10, 15, 100, 14, 13, 7, 6)]
+    assert region.run(size_bytes=100 * GIB) == region.run(full_bytes_max=201 * GIB) == (0, 0)
+    counts = [region.run(size_bytes=size * GIB, full_bytes_max=20 * GIB)[1] for size in (9, 10, 15, 100, 14, 13, 7, 6)]
     assert counts == [0, 2, 3, 5, 4, 3, 2, 0]
     assert region.run(size_bytes=2000 * GIB) == (0, 5)  # twice the room of any host
 
@@ -110,27 +154,42 @@ def test_storage_nodes_follow_the_size() -> None:
     ("settings", "facts"),
     [
         ({"gateways_max": 0}, {}),
-        ({"storage_nodes_max": 0}, {"size_bytes": 100 * GIB}),
-        ({}, {"uses_columns": True}),
+        ({"gateways_max": 0, "storage_nodes_max": 0}, {"size_bytes": 15 * GIB}),
+        ({"gateways_max": 0}, {"size_bytes": 15 * GIB, "build_count": BUILDS_MAX}),
+        ({"gateways_max": 0}, {"size_bytes": 2600 * GIB}),
         ({}, {"client_count": 1}),
-        ({}, {"build_count": BUILDS_MAX}),
-        ({}, {"size_bytes": 2600 * GIB}),
+        ({}, {"granted_share": 0.5}),  # the host is overloaded
+        ({}, {"host_cores": 1}),
+        ({}, {"cores_max": 0}),  # the member runs release 0.2.0
     ],
 )
-def test_what_prevents_growth(settings: dict[str, int], facts: dict[str, Any]) -> None:
-    assert Region(**settings).run(cores=5, **facts) == (0, 0)
+def test_what_prevents_growth(settings: dict[str, Any], facts: dict[str, Any]) -> None:
+    assert Region(**settings).run(cores=5, full_bytes_max=20 * GIB, **facts) == (0, 0)
 
 
-def test_nodes_leave_lost_and_draining_hosts_while_stewards_change() -> None:
+def test_storage_nodes_leave_lost_and_draining_hosts_while_stewards_change() -> None:
     region, chance = Region(), random.Random(1)
+    region.run(cores=9, staying_count=1, size_bytes=10 * GIB, full_bytes_max=20 * GIB)
     for _ in range(20):
         unwanted = set(chance.sample(["ea2", "eb1", "eb2", "ec1"], 3))
         silent = set(chance.sample(sorted(unwanted), chance.randrange(3)))
-        region.run(chance.randrange(8), cores=9, staying_count=1, unwanted=unwanted, silent=silent)
+        region.run(chance.randrange(8), unwanted=unwanted, silent=silent)
         assert region.run(50, scaler=Scaler(region.settings, SLOT)) == (4, 2)
         assert unwanted.isdisjoint(node.host for node in region.placement.extras)
-    assert region.run(unwanted={"ea1"}, silent=set()) == (4, 2)
-    assert "ea1" not in {node.host for node in region.placement.extras}
+
+
+def test_secondary_gateways_follow_their_member() -> None:
+    region = Region("ea1 eb1")
+    assert region.run(cores=9, staying_count=1) == (4, 0)
+    first, second = region.placement.nodes
+    region.placement = replace(region.placement, nodes=(replace(first, state="leaving"), second))
+    assert region.run() == (4, 0)
+    assert {node.state for node in region.nodes("gateway")} == {"leaving"}
+    region.placement = replace(region.placement, nodes=(second,))
+    assert region.run(1) == (0, 0)
+    assert region.run() == (4, 0)
+    assert {node.host for node in region.nodes("gateway")} == {"eb1"}
+    assert region.run(unwanted={"eb1"}) == (0, 0)
 
 
 def test_a_busy_node_shares_its_sessions_and_a_leaving_gateway_gives_up_all() -> None:

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import contextlib
 import json
-import math
 import os
 import shlex
 import shutil
@@ -22,11 +21,9 @@ import psycopg
 import pytest
 from click.testing import CliRunner
 
-from deploy.control.fleet.local import _layout
 from deploy.control.fleet.state_backup import read_saved_state
 from deploy.control.service.bills import KINDS
 from deploy.control.service.local_hosts import FAULTS_NAME, all_hosts
-from deploy.control.service.settings import ServiceSettings
 from deploy.server import host_faults
 from deploy.server.backup.encryption import make_key
 from deploy.server.backup.target import BackupError
@@ -224,12 +221,6 @@ def test_a_fleet_without_its_first_region(tmp_path: Path) -> None:
     with running("serve"), psycopg.connect(url) as connection:
         assert connection.execute("TABLE t ORDER BY id").fetchall() == [(1,), (2,)]
         assert fleet_client(None).call("GetClusterUrl", name="shop")["url"] == url
-
-
-def test_load_adds_no_nodes_to_a_local_fleet(tmp_path: Path) -> None:
-    for given, expected in (({}, math.inf), ({"grow_seconds": 5}, 5)):
-        hosts = _layout(ServiceSettings(data_directory=str(tmp_path), **given), ["east"], 3)
-        assert [host.grow_seconds for host in hosts] == [expected] * 3
 
 
 def test_a_node_remembers_its_options() -> None:
