@@ -776,6 +776,12 @@ def _internal(name: str, value: str) -> Definition:
 
 
 @cache
+def _reported_names() -> list[tuple[str, str]]:
+    """Return (lower-case name, name) of the parameters that ParameterStatus reports. Each SET compares their values."""
+    return [(lowered, definition.name) for lowered, definition in definitions().items() if definition.reported]
+
+
+@cache
 def definitions() -> dict[str, Definition]:
     """Return the definitions of all built-in parameters, keyed by lower-case name.
 
@@ -1090,6 +1096,5 @@ class Settings:
 
     def reported(self) -> Iterator[tuple[str, str]]:
         """Yield (name, value) for the parameters that are sent to a new connection as ParameterStatus."""
-        for lowered, definition in definitions().items():
-            if definition.reported:
-                yield definition.name, self.get(lowered) or ""
+        for lowered, name in _reported_names():
+            yield name, self.get(lowered) or ""

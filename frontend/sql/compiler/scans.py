@@ -205,8 +205,9 @@ class _Reader:
             return f"({self.module.bind(restore, 'restore')}({value}) if type({value}) is dict else {value})"
         if attribute in self.node.repeated:
             return f"{self.module.bind(stored_numbers(self.table.storage, attribute), 'numbers')}[{value}]"
-        if form_of(known.type) == oids.NUMERIC and attribute in self.not_null:
-            restore = Decimal
+        if form_of(known.type) == oids.NUMERIC:  # The restorer would add a call of a Python function to each row.
+            number = f"{self.module.bind(Decimal, 'restore')}({value})"
+            return number if attribute in self.not_null else f"(None if {value} is None else {number})"
         return f"{self.module.bind(restore, 'restore')}({value})"
 
     def _restore(self) -> None:
