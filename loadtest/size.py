@@ -71,10 +71,13 @@ class Benchmark:
         self._loaded_count = self._written_count = 0
         self._visits: list[int] = []
 
-    def run(self, row_count: int) -> None:
-        """Run all steps and print a line for each. Raise RuntimeError if the totals are wrong."""
+    def run(self, row_count: int, *, only_loads: bool) -> None:
+        """Run all steps, or the load as one step, and print a line for each. Raise RuntimeError if totals are wrong."""
         print(f"{self._name:28}{'rows':>10}{'wall s':>9}{'CPU s':>9}{'CPU µs/row':>12}{'longest write, s':>18}")
         self._execute(SCHEMA)
+        if only_loads:
+            self._measure("COPY", row_count, partial(self._load, row_count))
+            return
         count = row_count // LOAD_STEPS
         for step in range(1, LOAD_STEPS + 1):
             self._measure(f"COPY, up to {step * count * ROW_BYTES / 1e9:.3g} GB", count, partial(self._load, count))
@@ -188,15 +191,16 @@ def main() -> None:
     parser.add_argument("--memory-mib", type=int, default=1024, help="for the server and the client; 0 for no limit")
     parser.add_argument("--only", choices=["Boreal", "PostgreSQL"])
     parser.add_argument("--against", metavar="COMMIT")
+    parser.add_argument("--only-load", action="store_true", help="load without pauses, and skip the other steps")
     options = parser.parse_args()
     row_count = max(LOAD_STEPS, round(options.gigabytes * 1e9 / ROW_BYTES))
     with limited_memory(options.memory_mib << 20) if options.memory_mib else nullcontext():
         for name in [options.only] if options.only else ["Boreal", "PostgreSQL"]:
             with _boreal() if name == "Boreal" else PostgresServer(POSTGRESQL_SETTINGS, free_port()) as server:
-                Benchmark(name, server).run(row_count)
+                Benchmark(name, server).run(row_count, only_loads=options.only_load)
         if options.against:
             with checkout(options.against) as tree, _boreal(start_command(tree)) as server:
-                Benchmark("earlier", server).run(row_count)
+                Benchmark("earlier", server).run(row_count, only_loads=options.only_load)
 
 
 if __name__ == "__main__":

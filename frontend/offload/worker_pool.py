@@ -80,6 +80,12 @@ FORKS_MAX = 5
 
 logger = logging.getLogger(__name__)
 
+WORKER_BYTES_MIN = 64 << 20
+"""The free memory below which optional work stays in the node.
+
+A worker that only scans a table copies 30 to 40 MB of the node's pages, and would be ended at `memory_bytes`.
+"""
+
 
 class WorkerPool:
     """The forked workers of this node.
@@ -93,6 +99,7 @@ class WorkerPool:
     Attributes:
         enabled: Whether work may be offloaded. False in workers and in standalone SQL services (simulation, tools).
         worker_side: The worker's own state in a worker process; None in the node.
+        free_bytes: Returns how much more memory the node may use.
         made, hung: The numbers of forked and hung workers, for metrics.
     """
 
@@ -108,6 +115,7 @@ class WorkerPool:
         self.always = always
         self.worker_side: WorkerSide | None = None
         self.running: set[Worker] = set()
+        self.free_bytes: Callable[[], int] = lambda: WORKER_BYTES_MIN
         self.made = 0
         self.hung = 0
         self.transaction_ids = transaction_ids
@@ -124,10 +132,12 @@ class WorkerPool:
     def has_room(self, role: int) -> bool:
         """Check whether optional work of a role (OID) can get a forked worker without waiting.
 
-        This requires a free slot for the role, no eligible statement queued for one, and that the fork rate limit
-        allows it.
+        This requires a free slot for the role, no eligible statement queued for one, that the fork rate limit allows
+        it, and `WORKER_BYTES_MIN` of free memory.
         """
-        return perf_counter() >= self._next_at and role not in self._full([role]) and self._first_in_queue() is None
+        if perf_counter() < self._next_at or self.free_bytes() < WORKER_BYTES_MIN:
+            return False
+        return role not in self._full([role]) and self._first_in_queue() is None
 
     def is_waiting(self, tasks: TaskRunner) -> bool:
         """Check whether a session's statement is waiting for a worker slot."""

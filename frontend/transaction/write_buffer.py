@@ -283,8 +283,16 @@ class WriteBuffer:
 
     def _put_large(self, key: bytes, value: bytes, kind: int) -> None:
         """Finish a `put` for a transaction that exceeds `bytes_max`, whose writes may be on disk."""
+        # Most writes of a large statement have new keys, and come after spilling has begun.
+        writes, undo, overflow = self.writes, self.undo, self.overflow
+        is_allowed = overflow is not None and self.bytes <= overflow.bytes_max
+        if is_allowed and type(writes) is SpilledWrites and writes.try_add(key, value, kind):
+            if undo is not None:
+                self._note_spilled(undo, range(writes.next_number - 1, writes.next_number))
+            return
+
         is_spilled = self._is_spilled()
-        writes, undo = self.writes, self.undo
+        writes = self.writes
         before = writes.get(key)
         if before is None and is_spilled:
             self._add_spilled({key: (value, kind)})
@@ -329,8 +337,11 @@ class WriteBuffer:
             numbers = writes.add(entries)
         except OSError as error:
             raise disk_error(error) from error
-        if undo is None:
-            return
+        if undo is not None:
+            self._note_spilled(undo, numbers)
+
+    def _note_spilled(self, undo: list[tuple[int, bytes, Any]], numbers: range) -> None:
+        """Record the sequence numbers of new spilled keys for a rollback, in the last entry if they continue it."""
         if len(undo) > self._marked and undo[-1][0] == _NEW and undo[-1][2].stop == numbers.start:
             numbers = range(undo.pop()[2].start, numbers.stop)
         undo.append((_NEW, b"", numbers))

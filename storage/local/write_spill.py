@@ -68,10 +68,10 @@ _IN_LOG = 0x80
 
 LOGGED_BYTES_MIN = 512
 GROUP_KEYS = 128
-_BUFFER_BYTES_MIN, _BUFFER_BYTES_MAX = 4 << 20, 32 << 20  # of each memtable, and of the block cache
+_BUFFER_BYTES_MIN, _BUFFER_BYTES_MAX = 2 << 20, 32 << 20  # of each memtable, and of the block cache
 _BLOCK_BYTES = 4 << 10
 _CHECK_BYTES = 256 << 10  # spilled between two checks of the free disk space
-_BYTES_PER_WRITE = 128  # of `memory_bytes_max`, for each write that may stay in memory
+_BYTES_PER_WRITE = 256  # of `memory_bytes_max`, for each write that may stay in memory
 _WRITE_BYTES_MIN = 8  # a key prefix and a smallint
 _NEVER = 1 << 30
 
@@ -144,7 +144,7 @@ class Overflow:
         number = next(self._numbers)
         path = self._directory / str(number)
         path.mkdir(parents=True)
-        buffer_bytes = min(max(self.memory_bytes_max // 2, _BUFFER_BYTES_MIN), _BUFFER_BYTES_MAX)
+        buffer_bytes = min(max(self.memory_bytes_max // 4, _BUFFER_BYTES_MIN), _BUFFER_BYTES_MAX)
         spilled = buffer.writes = self._spilled[number] = SpilledWrites(path, in_memory(buffer.writes), buffer_bytes)
         spilled.require_room = self.require_room
         buffer.bytes_max = 0  # makes every further write take the over-limit path
@@ -356,6 +356,27 @@ class SpilledWrites(MutableMapping[bytes, Write]):
                     yield key, write_of(stored)
 
     # ── batch operations ───────────────────────────────────────────────────────────────────────────────────────────
+
+    def try_add(self, key: bytes, value: bytes, kind: int) -> bool:
+        """Spill the write of a new key if that needs no I/O besides a lookup. Otherwise return False, and do nothing.
+
+        Hot path, per row and index entry of a large UPDATE or DELETE.
+        """
+        is_last_of_group = len(self._group) + 1 >= GROUP_KEYS
+        if is_last_of_group or len(value) >= LOGGED_BYTES_MIN or self._is_worker or key in self.memory:
+            return False
+        place = key[:_PLACE]
+        if key > self._last.get(place, b""):
+            self._last[place] = key
+        elif key in self._pending or self._database.get(key) is not None:
+            return False
+
+        stored = self._pending[key] = _HEAD.pack(kind, self.next_number) + value
+        self._group.append((key, stored))
+        self._unchecked_bytes += len(key) + len(value)
+        self.next_number += 1
+        self._count += 1
+        return True
 
     def add(self, entries: Mapping[bytes, Write]) -> range:
         """Spill writes of keys not yet in the buffer, and return their sequence numbers. Raises OSError."""

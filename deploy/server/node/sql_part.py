@@ -293,6 +293,7 @@ class SqlPart(ABC):
             always=not config.execution.slice_ms_max,
             transaction_ids=transaction_ids,
         )
+        workers.free_bytes = self.context.memory.free_bytes
         set_row_limit(config.limits.memory_bytes // VALUE_SHARE)
         if workers.enabled:
             large_values.enable_size_checks(

@@ -658,7 +658,7 @@ def test_a_rollback_that_weakens_a_lock_wakes_its_waiter(store: VersionedStore) 
     assert waiter.is_granted
 
 
-@pytest.mark.parametrize(("value", "in_memory_count"), [(b"", 100), (bytes(1270), 10)])
+@pytest.mark.parametrize(("value", "in_memory_count"), [(b"", 50), (bytes(1270), 10)])
 def test_spilling_starts_at_the_limit_of_size_or_of_count(
     store: VersionedStore, directory: Path, value: bytes, in_memory_count: int
 ) -> None:
@@ -694,7 +694,7 @@ def test_a_failed_write_to_the_spill_log_adds_no_key(
 
 
 def test_many_writes_of_a_forked_worker_start_spilling(store: VersionedStore, directory: Path) -> None:
-    buffer = large(store, directory, 256).buffer
+    buffer = large(store, directory, 512).buffer
     for number in range(3):
         buffer.take_writes(inserts(range(number, number + 1)), [], [])
         assert isinstance(buffer.writes, SpilledWrites) == (number == 2)

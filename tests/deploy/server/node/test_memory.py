@@ -21,6 +21,7 @@ import pytest
 
 from deploy.server.config import ConfigError, LimitSettings
 from deploy.server.node.memory import MEMORY_BYTES_MIN, SHARES, with_memory_shares
+from frontend.offload.worker_pool import WORKER_BYTES_MIN, WorkerPool
 from frontend.services.committer import Committer
 from frontend.services.plans.plan_cache import BoundedCache
 from frontend.session.protocol.memory_pressure import end_largest
@@ -58,6 +59,13 @@ def test_the_lowest_control_group_limit_counts(
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text)
     assert host_memory_bytes(tmp_path) == 300 * MIB
+
+
+def test_optional_work_gets_no_forked_worker_when_memory_is_short() -> None:
+    workers = WorkerPool(8)
+    assert workers.has_room(role=10)
+    workers.free_bytes = lambda: WORKER_BYTES_MIN - 1
+    assert not workers.has_room(role=10)
 
 
 def test_a_cache_evicts_by_size() -> None:
