@@ -520,7 +520,7 @@ class WriteBuffer:
             if which == _NEW:
                 assert isinstance(self.writes, SpilledWrites)
                 first = max(before.start, before.stop - batch_size - 1)
-                self.writes.roll_back(range(first, before.stop))
+                self.writes.roll_back(range(first, before.stop), self._keep)
                 batch_size -= before.stop - first
                 if first > before.start:
                     undo.append((_NEW, key, range(before.start, first)))

@@ -429,15 +429,20 @@ class SpilledWrites(MutableMapping[bytes, Write]):
         self._groups.extend(locations)
         self._group = records[end:]
 
-    def roll_back(self, numbers: range) -> None:
+    def roll_back(self, numbers: range, keep: Callable[[list[bytes]], object]) -> None:
         """Roll back the keys that were added with these sequence numbers.
 
         All later changes to those keys must already be rolled back, which may have given them other sequence numbers.
+
+        Args:
+            keep: Called with keys before a forked worker marks them in `memory`. A reader from before the spill has
+                only that dict, and would take the marks for deletions.
         """
         self._is_changed = True
         for _, records in self._numbered(numbers):
             keys = [*map(_KEY, records)]
             if self._is_worker:
+                keep(keys)
                 self.memory.update(dict.fromkeys(keys, (b"", ROLLED_BACK)))
                 continue
             batch = self._batch({})

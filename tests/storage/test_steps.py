@@ -111,6 +111,6 @@ def test_spilled_rows_are_read_a_few_at_a_time(tmp_path: Path) -> None:
     numbers = spilled.add(writes)
     database = spilled._database = Mock(wraps=spilled._database)
     assert dict(spilled.items()) == writes
-    spilled.roll_back(numbers)
+    spilled.roll_back(numbers, Mock())
     assert not spilled
     assert {len(call.args[0]) for call in database.get.call_args_list} == {1}

@@ -180,6 +180,10 @@ def test_rollback_removes_rows_inserted_and_deleted_since_the_savepoint(
     before=[("delete", b"k00"), *[("put", b"k00", 0)] * 3, ("put", b"k01", 0)],
     inside=[("delete", b"k01"), ("scan", b"k00", b"k02", False, 1), ("open view",), ("put", b"k01", 1)],
 )
+@example(
+    before=[*[("put", b"k00", 0)] * 4, ("open view",), ("savepoint", "a"), ("delete", b"k02")],
+    inside=[("rollback", "a")],
+)
 def test_random_histories_that_continue_in_a_forked_worker(
     store: VersionedStore, directory: Path, before: list[tuple[object, ...]], inside: list[tuple[object, ...]]
 ) -> None:
