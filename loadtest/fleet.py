@@ -35,16 +35,22 @@ class LocalFleet(Service):
 
     flags = ("--regions", ",".join(REGIONS), "--zones", "1")
 
-    def create_pairs(self, count: int) -> list[Pair]:
-        """Create multi-region clusters with a table `t`, and return their IDs in the first two regions."""
+    def create_pairs(self, count: int, side: int = 0) -> list[Pair]:
+        """Create multi-region clusters with a table `t`, and return their IDs in the first two regions.
+
+        Args:
+            side: Which of the two regions creates the table, and so has the leader.
+        """
         second_api, witness = self.client(REGIONS[1]), {"witnessRegion": REGIONS[2]}
 
         def create(_: int) -> Pair:
             first = self.api.create_cluster(multiRegionProperties=witness)
             second = second_api.create_cluster(multiRegionProperties={**witness, "clusters": [first["arn"]]})
             self.api.update_cluster(identifier=first["identifier"], multiRegionProperties={"clusters": [second["arn"]]})
-            self.query(first["identifier"], "CREATE TABLE t (id int)")
-            return first["identifier"], second["identifier"]
+            pair = first["identifier"], second["identifier"]
+            with psycopg.connect(**self.login(pair[side], REGIONS[side]), autocommit=True) as connection:
+                connection.execute("CREATE TABLE t (id int)")
+            return pair
 
         with ThreadPoolExecutor(2) as pool:
             return list(pool.map(create, range(count)))

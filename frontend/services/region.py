@@ -90,8 +90,8 @@ class Region:
         links: The channels to the other live nodes, by name.
         coordinator: The link to the region's coordinator, or None if this node has that role.
         distant_links: The channels to the live nodes of other regions, by name.
-        sought: The nodes of other regions to which `join` is still connecting, and those of all regions whose link
-            has just broken, while the first attempt to connect again lasts.
+        sought: The nodes to which `seek` is still connecting, those of other regions to which `join` is, and those
+            whose link has just broken, while the first attempt to connect again lasts.
         has_distant_nodes: Whether another region has had a SQL node since this node started.
         on_change: Called when the links or `sought` may have changed.
         lost_at: The monotonic time, in seconds, at which each recently lost node was lost, by name.
@@ -207,6 +207,12 @@ class Region:
             awaited[link] = link.request(kind, body, partial(replied, name, link))
 
     # ── called by the owner ────────────────────────────────────────────────────────────────────────────────────────
+
+    def seek(self, peers: Mapping[str, Peer]) -> None:
+        """Start connecting to nodes whose region is not known yet, ahead of `join`. Locks wait for that."""
+        self._connect(peers)
+        self.sought |= self._connecting.keys() & peers.keys()
+        self._choose_coordinator()
 
     async def join(self, others: Mapping[str, Peer] | None = None, distant: Mapping[str, Peer] | None = None) -> None:
         """Connect to the nodes of the rosters, `others` and the `distant` ones, so that the coordinator is known.

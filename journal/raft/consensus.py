@@ -54,6 +54,8 @@ depose a healthy leader. This also makes the lease sound: a majority that acknow
 no other node before t + minimum election timeout, as measured by their clocks. The leader may read locally until then,
 less an allowance for clock drift.
 
+A vote makes its sender sticky too, so a new leader's lease begins with its election.
+
 **Pre-vote** (Raft dissertation §9.6). Before starting an election, a node asks whether it would win. Terms therefore do
 not grow during a partition, and no node becomes a candidate while its voters still follow a leader. A node may
 nevertheless have a higher term than the leader. It then replies with `stale_term`, and the leader steps down. This is
@@ -94,6 +96,8 @@ _FOLLOWER, _LEADER = 0, 2
 """Values of pysyncobj's `_RAFT_STATE`."""
 _RESIGNED_TIMEOUTS = 4
 """For how many election timeouts a leader that has resigned is no candidate. A witness needs two to become one."""
+_RESUMING_TIMEOUTS = 3
+"""For how many election timeouts after a pause a node may still be replacing its leader."""
 _LONG_AGO = -1e9
 """The monotonic time of an acknowledgment that has never arrived."""
 _PRIVATE = (
@@ -237,6 +241,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         self._ticked = environment.clock.monotonic()
         self._leader_contact_at = min(self._ticked, stopped_at)
         self._waking_until = float("-inf")  # until then, an election is expected (`awaken`)
+        self._resumed_at = float("-inf")  # the end of the last pause of all members (`resume`)
         self._leader_contact_adjusted = -1.0  # `_leader_contact_at` as adjusted by `_compensate_for_stall`
         self._stall_adjusted: dict[Node, float] = {}
         """Per peer, the last-response time as adjusted by `_compensate_for_stall`."""
@@ -247,6 +252,8 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         self._yields_until = 0.0  # until then, another candidate goes first
         self._yielding_to: dict[str, float] = {}
         """Per candidate, when this node first yielded to it. Cleared by any message from a leader."""
+        self._campaigned_at = _LONG_AGO  # when this node's latest election began
+        self._promises: dict[str, float] = {}  # the extensions of the voters that are sticky since their vote in it
         self._votes_counted: set[tuple[int, str]] = set()  # (term, voter)
         self._forced_term = 0  # the term whose vote requests bypass stickiness
 
@@ -258,6 +265,7 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         self.is_leader = False
         """Whether this node believes that it leads the current term. Only `has_lease` gives certainty."""
         self._first_of_term = 0  # the index of the no-op entry with which this leader began
+        self._known_from = 0  # the commit index from which this leader knows all commits
         self.voters: frozenset[str] = frozenset()
         self.is_voter = True
         self.is_witness = False
@@ -416,19 +424,28 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
     def may_answer(self) -> bool:
         """Check whether this node can report the commit index for a strong read without contacting its peers.
 
-        This requires a leader that holds the lease and has committed an entry in its term (`has_committed_in_term`).
+        This requires a leader that holds the lease and knows all commits (`knows_commits`).
         Hot path: called for every client message on the leader; takes 0.7 µs.
         """
         # While the cached expiry lies ahead, this repeats `has_lease` without the cost of the call.
         return (
             self.is_leader
-            and self.committed_index >= self._first_of_term
+            and self.committed_index >= self._known_from
             and (
                 self.has_lease
                 if self._clock.monotonic() >= self._lease_known_until
                 else self._lease_given_up_in != self._SyncObj__raftCurrentTerm
             )
         )
+
+    def may_grant(self, name: str) -> bool:
+        """Check whether this node can grant a read lease to a peer that is in its term.
+
+        That needs the leader lease, unless the two are a majority of the voters: another leader then needs the vote of
+        this node, which refuses it for the lease's time, or that of the holder, which ends the lease (PROOFS.md).
+        """
+        is_majority = len(self.voters) <= 3 and self._lease_given_up_in != self.raftCurrentTerm
+        return name in self.voters and (self.may_answer() or (is_majority and self.knows_commits))
 
     @property
     def read_index(self) -> int:
@@ -462,16 +479,27 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
 
     @property
     def silence_seconds(self) -> float:
-        """Return the seconds since this follower's last message from a leader, or since startup."""
-        return self._clock.monotonic() - self._leader_contact_at
+        """Return the seconds since this follower's last message from a leader, its start, or the end of a pause."""
+        return self._clock.monotonic() - max(self._leader_contact_at, self._resumed_at)
+
+    @property
+    def has_just_resumed(self) -> bool:
+        """Return whether this node may still be finding out that its leader has failed during a pause."""
+        return self._clock.monotonic() - self._resumed_at < _RESUMING_TIMEOUTS * self.timing.election_max
 
     @property
     def has_committed_in_term(self) -> bool:
-        """Return whether this node is the leader and has committed an entry of its own term.
-
-        Only then does a leader know the true commit index (Raft §8).
-        """
+        """Return whether this node is the leader and has committed an entry of its own term."""
         return self.is_leader and self.committed_index >= self._first_of_term
+
+    @property
+    def knows_commits(self) -> bool:
+        """Return whether this node is the leader, and its commit index covers what earlier leaders have committed.
+
+        Its log has all of that. So this holds once an entry of its own term has committed (Raft §8), or immediately if
+        the whole log was known to be committed at the election, as it is after a cluster has slept.
+        """
+        return self.is_leader and self.committed_index >= self._known_from
 
     def matched_index(self, name: str) -> int:
         """Return the last index at which a peer's log is known to match, or 0. Leader only."""
@@ -485,10 +513,10 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
     def is_caught_up(self, name: str) -> bool:
         """Check whether a peer recently acknowledged a heartbeat and its log is at most 1,000 entries behind.
 
-        "Recently" means within three heartbeat intervals, 0.2 seconds and a round trip. Leader only.
+        "Recently" means within three heartbeat intervals, 0.2 seconds and a round trip, without pauses. Leader only.
         """
         round_trip = self.timing.extension / ROUND_TRIPS
-        silence = self._clock.monotonic() - self._peers.acknowledged.get(name, _LONG_AGO)
+        silence = self._clock.monotonic() - max(self._peers.acknowledged.get(name, _LONG_AGO), self._resumed_at)
         is_recent = silence < 3 * self.timing.heartbeat + 0.2 + round_trip
 
         # A match index of 0 is unknown. It would count as close enough while the log is short.
@@ -518,13 +546,15 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
     # ---- commands ---------------------------------------------------------------------------------------------------
 
     def grant_read_lease(self, name: str) -> float:
-        """Make commits wait for a voter during the rest of the leader lease, and return that time in seconds."""
+        """Make commits wait for a voter that `may_grant` has accepted, and return for how many seconds."""
         assert self.is_leader, "only a leader's commits wait for holders"
 
-        # The read lease must end before another leader can exist: within the leader lease, and within the time for
-        # which this node itself refuses to vote.
+        # The read lease must end before another leader can exist: within the time for which this node itself refuses
+        # to vote and, unless the two are a majority, within the leader lease.
         timing, now = self.timing, self._clock.monotonic()
-        seconds = min(self.lease_end() - now, LEASE_SHARE * (timing.election_min - timing.extension + timing.promised))
+        seconds = LEASE_SHARE * (timing.election_min - timing.extension + timing.promised)
+        if len(self.voters) > 3 or self.has_lease:
+            seconds = min(seconds, self.lease_end() - now)
 
         # The holder's clock may run slow, so commits wait for it longer than the time that it is told.
         self.holders[name] = max(self.holders.get(name, now), now + seconds / LEASE_SHARE)
@@ -633,6 +663,20 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         self._leader_contact_adjusted = self._leader_contact_at
         self._waking_until = self._clock.monotonic() + self.timing.election_max
 
+    def resume(self) -> None:
+        """Start failure detection anew, because all members have paused on purpose and expect to keep their leader.
+
+        Leases and stickiness go by the clock, so those from before the pause are over.
+        """
+        now = self._resumed_at = self._ticked = self._clock.monotonic()
+        answered = self._SyncObj__lastResponseTime
+        answered.update(dict.fromkeys(answered, now))
+
+        # A leader whose connection has ended is not waited for.
+        leader = self.leader_name
+        if not self.is_leader and leader is not None and self._peers.identity_of(leader):
+            self._SyncObj__raftElectionDeadline = now + self._SyncObj__generateRaftTimeout()
+
     def hasten_election(self) -> None:
         """Start the pre-vote as soon as stickiness allows, unless a leader makes contact first."""
         if self._SyncObj__raftState == _FOLLOWER:
@@ -676,6 +720,22 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
             return is_due and self.may_elect(message["term"], (message["last_log_term"], message["last_log_index"]))
         return True
 
+    @property
+    def is_sticky(self) -> bool:
+        """Return whether this node would ignore a vote request now."""
+        return self._sticks(self._clock.monotonic())
+
+    def count_pre_vote(self, name: str, term: int, last: tuple[int, int]) -> None:
+        """Take a voter that has just connected, and is not sticky, to grant the pre-vote of this waking node.
+
+        Args:
+            term, last: Its term, and (term, index) of its last entry.
+        """
+        now = self._clock.monotonic()
+        is_asking = self._SyncObj__raftElectionDeadline <= now < self._waking_until
+        if is_asking and name in self.voters and term <= self.raftCurrentTerm and last <= self.last():
+            self._pre_votes[name] = now
+
     def _sticks(self, now: float) -> bool:
         """Check whether leader stickiness applies: a leader was in contact recently, or this node holds the lease."""
         return now - self._leader_contact_at < self.timing.election_min or self.has_lease
@@ -703,7 +763,8 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
             return False
 
         # Start the election if a majority, including this node, has recently granted its pre-vote.
-        granted = sum(1 for since in self._pre_votes.values() if now - since < self.timing.election_min)
+        recent = [name for name, since in self._pre_votes.items() if now - since < self.timing.election_min]
+        granted = sum(map(self._peers.is_connected, recent))  # A hello can arrive before this node can send.
         if granted + 1 > (len(others) + 1) / 2 and is_eligible:
             self._pre_votes.clear()
             return True
@@ -742,9 +803,11 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
                 self.hasten_election()
             return
 
-        # Of two simultaneous candidates, the better one does not answer. A witness always yields to a full member.
+        # Of two simultaneous candidates, the better one does not answer. A witness always yields to a full member, so
+        # that one must not yield for its name.
         is_campaigning = now < self._pre_vote_due
-        if is_campaigning and not self.is_witness and (last, node.id) < (self.last(), self._own_name):
+        name = "" if node.id in self.replication.witnesses else node.id
+        if is_campaigning and not self.is_witness and (last, name) < (self.last(), self._own_name):
             return
 
         # Pause this node's own campaign, except for the former leader. That has usually stepped down because it
@@ -779,8 +842,11 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
     def _annotate(self, message: Message) -> None:
         """Add Boreal's extra fields (`forced`, `closed`, `holders`, `extension`) to an outgoing Raft message."""
         kind = message["type"]
-        if kind == "request_vote" and message["term"] == self._forced_term:
-            message["forced"] = True
+        if kind == "request_vote":
+            # The requests leave later than this, so a lease that counts from here is on the safe side.
+            self._campaigned_at, self._promises = self._clock.monotonic(), {}
+            if message["term"] == self._forced_term:
+                message["forced"] = True
         elif kind == "append_entries":
             # The closed timestamp covers the leader's whole log, including entries that this message does not carry.
             message["closed"] = (self._log.last_index, self.close_time())
@@ -795,6 +861,9 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         elif kind == "response_vote":
             # The next leader must not order events below a timestamp that its predecessor has closed.
             message["closed"] = self._newest_closed_us
+
+            # A vote makes its sender sticky, like a heartbeat, so the winner has a lease without a further round trip.
+            self._leader_contact_at, message["extension"] = self._clock.monotonic(), float(self.timing.promised)
 
     # ---- overrides of pysyncobj internals ---------------------------------------------------------------------------
 
@@ -862,6 +931,8 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
                 self._votes_counted = {each for each in self._votes_counted if each[0] >= term} | {vote}
                 # This voter may be the only one that received the previous leader's last closed timestamp.
                 self.closed(self._log.last_index, message.get("closed", 0))
+                if "extension" in message and message["term"] == term:  # Release 0.2.0 promises nothing.
+                    self._promises[node.id] = message["extension"]
                 super()._SyncObj__onMessageReceived(node, message)
         elif kind == "next_node_idx" and self.is_leader:
             # After an acknowledgment, pysyncobj continues with the next entry. That would send all later entries in
@@ -977,12 +1048,16 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
 
         # Acknowledgments and leases of an earlier term as leader say nothing about this one.
         self.replication.begin_term()
-        self._peers.acknowledged.clear()
+        self._peers.acknowledged = dict.fromkeys(self._promises, self._campaigned_at)
+        self._peers.extensions.update(self._promises)
+        self._promises = {}
         self.holders, self.announced, self._announced_index = {}, None, 0
         self._lease_known_until = 0.0
 
         # pysyncobj appends a no-op entry. Its commit also commits what earlier leaders have left (Raft §8).
-        self._first_of_term = self._log.last_index + 1
+        last_index = self._log.last_index
+        self._first_of_term = last_index + 1
+        self._known_from = last_index if self.committed_index == last_index else self._first_of_term
         super()._SyncObj__onBecomeLeader()
         assert self.last() == (self.raftCurrentTerm, self._first_of_term), "the term begins with that entry"
 

@@ -107,6 +107,10 @@ class Link:
         if not is_repeated and len(unanswered) < _UNANSWERED_MAX:
             unanswered.append((number, now))
 
+    def forget_probes(self) -> None:
+        """Stop timing the probes that are unanswered."""
+        self._unanswered.clear()
+
     def on_answered(
         self,
         number: int,

@@ -202,6 +202,7 @@ class History(msgspec.Struct, array_like=True, tag=10):
         seen: (directory identity, latest start) that it remembers of the receiver, or (0, 0).
         commit_ts: The commit timestamp (µs) of the event at `end`, or 0.
         lost: The last entry that its Raft log had before it was damaged, or (0, 0).
+        is_sticky: It would ignore a vote request, or its release does not tell.
     """
 
     end: ChainEnd
@@ -213,6 +214,7 @@ class History(msgspec.Struct, array_like=True, tag=10):
     seen: tuple[int, int]
     commit_ts: int = 0
     lost: EntryId = (0, 0)
+    is_sticky: bool = True
 
 
 SideMessage = (

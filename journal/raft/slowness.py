@@ -169,6 +169,12 @@ class Slowness:
             majority_seconds=min((usual_seconds for _, usual_seconds in majorities), default=0.0),
         )
 
+    def resume(self) -> None:
+        """Count a pause of all members neither against their links nor as a stall."""
+        self._ticked_at = self._monotonic()
+        for link in self._own_links.values():
+            link.forget_probes()
+
     def _stall_seconds(self, now: float) -> float:
         """Return the longest recent delay of this member's timer, including one that has not ended yet."""
         return max(*self._stalls, now - self._ticked_at - self._consensus.timing.heartbeat / 4)

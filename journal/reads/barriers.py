@@ -8,8 +8,8 @@ a read takes one round trip plus at most a millisecond, and does not wait for th
 first.
 
 The leader responds once it is certain that it is still the leader: immediately if it holds the lease, otherwise when a
-majority has acknowledged a heartbeat sent after the request arrived (Raft §8, ReadIndex). It also waits until an entry
-of its own term is committed, because it does not know the commit index before then. The returned index covers every
+majority has acknowledged a heartbeat sent after the request arrived (Raft §8, ReadIndex). A new leader also waits until
+it knows what its predecessors have committed (`Consensus.knows_commits`). The returned index covers every
 commit that may have been acknowledged to a client: `Consensus.read_index`. The holder of a read lease answers in the
 same way, for itself and the other members of its region (`journal.runtime.leases`).
 
@@ -173,6 +173,13 @@ class ReadBarriers:
         elif not self._asked:
             self._for_clients = False
 
+    def on_lease(self) -> None:
+        """Give the reads that wait for a response the index of this node's lease, if it has got one since."""
+        if (self._collecting or self._asked) and (index := self._leased_index()):
+            waiters = [asked.waiter for asked in self._asked] + self._collecting
+            self._collecting, self._asked = [], []
+            self._wait_for(self._consensus.raftCurrentTerm, index, waiters)
+
     def _check_progressed(self) -> Check:
         yield
         assert not any(self._has_applied(term, index) for term, index, _ in self._waiting), (
@@ -220,7 +227,9 @@ class ReadBarriers:
         is_following = (
             consensus.leader_name and consensus.silence_seconds < self._timeout + consensus.timing.election_max
         )
-        is_busy = (consensus.is_leader or is_following) and not self._is_catching_up()
+
+        # A leader that has failed during a pause is replaced only now, and the first reads wait for that.
+        is_busy = (consensus.is_leader or is_following or consensus.has_just_resumed) and not self._is_catching_up()
 
         # Reads that wait for an index. Those with a deadline up to `due` have expired.
         due = now - BUSY_ANSWER_SECONDS if is_busy else now
@@ -377,6 +386,8 @@ class ReadBarriers:
         """
         if self._waiting and self._consensus.announced:
             self.progressed()  # An entry can arrive after the response that names it.
+        if self._collecting and self._consensus.is_leader:
+            self.on_lease()  # These reads have waited for the election.
         if not self._unconfirmed:
             return
 
@@ -385,7 +396,7 @@ class ReadBarriers:
             self._unconfirmed = []
             for question in questions:
                 question.answer(0, "this node is no longer the leader")
-        elif self._consensus.has_committed_in_term:
+        elif self._consensus.knows_commits:
             # A majority has acknowledged a heartbeat sent at `confirmed`, so no other leader existed when the requests
             # up to that time arrived.
             confirmed = self._consensus.confirmed_since()
@@ -399,7 +410,7 @@ class ReadBarriers:
         consensus = self._consensus
         assert bool(index) != bool(refused), "an answer has either an index or a reason"
         if index and consensus.is_leader:
-            assert consensus.has_committed_in_term, "a leader answers only when it knows what is committed"
+            assert consensus.knows_commits, "a leader answers only when it knows what is committed"
             assert index >= consensus.committed_index, "the answer covers every commit"
         yield
 

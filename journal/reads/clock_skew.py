@@ -196,6 +196,10 @@ class ClockSkewMonitor:
                     self._asked[name] = _Asked(self._number, self._clock.monotonic())
         self.judge()
 
+    def forget_probes(self) -> None:
+        """Ignore the replies to the probes so far, which have waited during a pause, and probe at the next tick."""
+        self._asked.clear()
+
     def on_probe(
         self,
         name: str,

@@ -96,7 +96,11 @@ class Histories:
         checksum, seen = self._checksum(log.last_index), identities.last_start_of(peer)
         events, last = self._events, self._consensus.last()
         lost = log.loss.last if log.loss is not None else _NO_ENTRY
-        return History(events.end, self.applied, last, checksum, term, identities.starts, seen, events.commit_ts, lost)
+        history = History(
+            events.end, self.applied, last, checksum, term, identities.starts, seen, events.commit_ts, lost
+        )
+        history.is_sticky = self._consensus.is_sticky or self._consensus.abstains or identities.has_gone_back
+        return history
 
     def _checksum(self, index: int) -> int | None:
         """Return the CRC of a retained entry, or None for the first, which may stand for a different one."""
@@ -145,6 +149,10 @@ class Histories:
             self._applied_by[name] = max(theirs.applied, self._applied_by.get(name, _NO_ENTRY))
             if self._consensus.is_leader and self._ahead_of(self._consensus.last()):
                 self._transport.run_before_next_tick(self._consensus.step_down)
+
+            # The history answers the pre-vote's question, which saves a waking cluster a round trip.
+            if not theirs.is_sticky:
+                self._consensus.count_pre_vote(name, theirs.term, max(theirs.last, theirs.lost))
         return ""
 
     def on_history(self, name: str, theirs: History) -> None:

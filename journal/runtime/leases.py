@@ -125,17 +125,17 @@ class ReadLeases:
     # ---- leader -----------------------------------------------------------------------------------------------------
 
     def on_request(self, name: str, request: LeaseRequest) -> None:
-        """Grant a lease to a voter that keeps up, if this member has the leader lease."""
+        """Grant a lease to a voter that keeps up, if no other leader can be elected meanwhile."""
         consensus = self._consensus
 
-        # A read lease is a part of the leader's own. A transfer waits for all to end, so it must not meet new ones.
-        if request.term != consensus.raftCurrentTerm or self._transfer.holding or not consensus.may_answer():
+        # A transfer waits for all read leases to end, so it must not meet new ones.
+        if request.term != consensus.raftCurrentTerm or self._transfer.holding or not consensus.may_grant(name):
             return
         if name in consensus.holders and request.number < self._granted[name].number:
             return  # A newer request came first, and a return with this number must not end its lease.
 
         # Commits will wait for the holder, so one that lags or is slow would delay the whole cluster.
-        if name in consensus.voters and consensus.is_caught_up(name) and name not in self._slowness.delayed:
+        if consensus.is_caught_up(name) and name not in self._slowness.delayed:
             self._granted = {each: self._granted[each] for each in consensus.holders}  # drops expired leases
             self._granted[name] = request
             self._recalled.discard(name)

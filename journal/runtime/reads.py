@@ -242,8 +242,10 @@ class Reads:
         The result is the closed timestamp to send to followers, in µs since the Unix epoch. Return 0, and promise
         nothing, if this node does not hold the leader lease or may not rely on its clock.
         """
-        # Without the lease, another leader may already be issuing timestamps that this node cannot vouch for.
-        if not self._consensus.has_lease or not self.clock_watch.may_close_timestamps:
+        # Without the lease, another leader may already be issuing timestamps that this node cannot vouch for. Before
+        # its first entry has committed, a successor may still commit older entries in place of that one.
+        consensus = self._consensus
+        if not (consensus.has_lease and consensus.has_committed_in_term and self.clock_watch.may_close_timestamps):
             return 0
         closed_us = self._clock.now_us()  # Issuing it is what keeps the promise: the clock never goes back.
         self.closed.promised(self._log.last_index, closed_us)

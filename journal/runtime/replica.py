@@ -505,6 +505,23 @@ class Replica:
         """Return the current adjudicator. Catching up replaces it."""
         return self.machine.adjudicator
 
+    @property
+    def is_settled(self) -> bool:
+        """Return whether this member has no work left: no proposal, no unapplied entry, and no follower that lags."""
+        last_index = self.log.last_index
+        if self.queue.waiting or self.forwarder.undecided:
+            return False
+        if self.applier.index < last_index or self.applier.is_suspended or self.repair.is_running:
+            return False
+        peers = [name for name in self.transport.nodes if self.transport.is_connected(name)] if self.is_leader else []
+        return all(self.consensus.matched_index(name) == last_index or self.space.is_full(name) for name in peers)
+
+    def resume(self) -> None:
+        """Continue after all members have paused their event loops on purpose, with the same leader if it answers."""
+        self.consensus.resume()
+        self.reads.clock_watch.forget_probes()
+        self.slowness.resume()
+
     def subscribe(self, subscriber: Subscriber, after: int | None = None, early: EarlyView | None = None) -> None:
         """Call `subscriber(events)` for every batch of events, in order, before the proposers get their verdicts.
 
@@ -672,6 +689,7 @@ class Replica:
             self.reads.leases.on_request(name, message)
         elif isinstance(message, LeaseGrant):
             self.reads.leases.on_grant(message)
+            self.reads.barriers.on_lease()
         elif isinstance(message, LeaseRecall):
             self.reads.leases.give_back()
         elif isinstance(message, LeaseReturn):

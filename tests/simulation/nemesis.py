@@ -183,7 +183,10 @@ class Nemesis:
         return True
 
     def pause(self, cluster: Cluster) -> bool:
-        """Pause one node and resume it later, like SIGSTOP and SIGCONT."""
+        """Pause one node and resume it later, like SIGSTOP and SIGCONT.
+
+        Half of the nodes believe that all members have paused, as those of an idle cluster do.
+        """
         node = self.victim()
         process = node.process
         if process is None or process.paused:
@@ -194,6 +197,8 @@ class Nemesis:
         def resume() -> None:
             if process.alive:
                 cluster.trace(node.name, "resumes")
+                if node.started and node.replica is not None and round(cluster.loop.time() * 1e6) % 2:
+                    node.replica.resume()
                 cluster.loop.resume(process)
 
         self.last(self.seconds(), resume)

@@ -81,6 +81,7 @@ class Control:
 
     Attributes:
         on_rows: Callbacks that get the rows that have been applied to the copy.
+        need_system: Called before each use of this host's member of the system cluster, which may have paused.
         is_outdated: The latest attempt to store newer rows has failed.
         differs_from: A host whose copy contradicts this one, until the system cluster has decided; otherwise "".
     """
@@ -89,6 +90,7 @@ class Control:
         self._accounts = accounts
         self.state = state
         self.on_rows: list[Callable[[Sequence[Row]], None]] = []
+        self.need_system: Callable[[], None] = lambda: None
         self.is_outdated = False
         self.differs_from = ""
         self._links = links
@@ -351,6 +353,7 @@ class Control:
         """Serve `_COMMIT` on this host's member of the system cluster, and bring this host's copy up to that."""
 
         def run(seed: list[Row], base: int, rows: list[Row], first_version: int) -> Awaitable[tuple[bool, list[Row]]]:
+            self.need_system()
             work = machine.in_thread(self._sql_threads, _run_sql, self._system_data, seed, base, rows, first_version)
             return asyncio.wait_for(work, SQL_SECONDS_MAX)
 

@@ -49,7 +49,7 @@ from deploy.control.fleet.state import ADMISSIONS, MEMBERS, Changes, Host, State
 from deploy.control.fleet.state_backup import StateBackup
 from deploy.control.fleet.status import DIFFERENCES, FULL_DISK, IS_READY, WARNINGS, StatusJudge, backup_warnings
 from deploy.control.fleet.takeover import Takeover
-from deploy.control.fleet.tasks import RESTING_SECONDS, Tasks
+from deploy.control.fleet.tasks import QUIET_SECONDS, RESTING_SECONDS, Tasks
 from deploy.control.fleet.trust import JOIN_HINT, REMOVED, Trust
 from deploy.control.fleet.usage_exchange import exchange_usage
 from deploy.control.service.api import AwsService, Calls
@@ -156,6 +156,7 @@ class FleetHost:
         # The loops that keep this host's nodes, and the placements of which it is the steward, in order.
         orders = MemberOrders(context)
         self._nodes = LocalNodes(context, lifecycle, trust)
+        control.need_system = self._nodes.need_system
         self._repair = Repair(context, orders, self.metering.file_bytes)
         self._comparison = Comparison(context)
         self._set_aside = SetAside(context)
@@ -321,14 +322,24 @@ class FleetHost:
             changes[ADMISSIONS.name, own.name] = replace(admission, address=address)
         return changes | self.names.changes(own.name, self._settings)
 
+    @property
+    def _is_quiet(self) -> bool:
+        """Check whether no node runs in the fleet, and all hosts are there. Periodic steps then slow down."""
+        if self._supervisor.demanded or self._loads.by_host[self._own.name]:
+            return False
+        present = self._links.present
+        is_in_use = any(each.demanded or each.needs_system for each in present.values())
+        return self._state.is_alone or (not is_in_use and self._state.hosts.keys() <= present.keys())
+
     async def _publish(self) -> bool:
         """Announce this host's condition, and commit its changes. Return whether it had any."""
-        # A fleet of one without a running node has nothing to watch, and uses almost no CPU time.
-        if not self._state.is_alone or self._supervisor.demanded or self._loads.by_host[self._own.name]:
+        self._tasks.resting_seconds = RESTING_SECONDS if self._state.is_alone else QUIET_SECONDS
+        if not self._is_quiet:
             self._tasks.stay_active()
 
         self._links.announce(is_outdated=self._control.is_outdated or self._nodes.has_outdated_keys)
         self._nodes.announce_conditions(self._maintenance.damaged)
+        self._nodes.announce_demand()  # The need for the system cluster ends with time.
         total, free = machine.disk_usage(self._settings.directory)
         free -= free % 2 ** max(free.bit_length() - 4, 0)
         self._links.announce(free_bytes=free, total_bytes=total, reserve_bytes=default_reserve_bytes(total))
@@ -435,7 +446,7 @@ class FleetHost:
         self._tasks.stay_active()
         hosts, problems = await self._judge.survey()
         warnings = self._admission.warnings() + self._rotation.warnings()
-        awake = sorted({key for presence in self._links.present.values() for key in presence.demanded})
+        awake = sorted({key for presence in self._links.present.values() for key in presence.awake})
         warnings += backup_warnings(self._state.hosts.values())
         warnings += self._recoverer.warnings()
         placements, backup_bytes = list(self._state.placements.values()), self.metering.backups.used_bytes()
@@ -476,6 +487,7 @@ class FleetHost:
 
     async def _is_ready(self, _: bool) -> bool:
         """Check whether all nodes on this host have caught up, and those that should run have a quorum."""
+        self._nodes.need_system()
         if not await self._comparison.is_current():
             return False
 

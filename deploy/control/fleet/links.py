@@ -67,6 +67,9 @@ class Presence(msgspec.Struct, frozen=True):
         moved_at: As in `Host`.
         started_at: The Unix time at which it has started, or 0 if its release does not tell.
         api: Where commands reach its API, or None likewise.
+        suspended: The placements whose nodes must all stay but may pause, because one on this host has suspended its
+            demand.
+        needs_system: The members of the system cluster must run. A host of release 0.2.0 always expects that.
     """
 
     name: str
@@ -97,6 +100,13 @@ class Presence(msgspec.Struct, frozen=True):
     moved_at: int = 0
     started_at: float = 0.0
     api: Address | None = None
+    suspended: frozenset[str] = frozenset()
+    needs_system: bool = True
+
+    @property
+    def awake(self) -> frozenset[str]:
+        """Return the placements that are awake for this host's sake."""
+        return self.demanded | self.suspended
 
     @property
     def has_space(self) -> bool:

@@ -212,7 +212,7 @@ class FleetMonitor(Monitor):
             "without its key": self._links.present[node.host].condition(placement.key).is_locked,
             "failing": not self._links.can_run(node.host, placement),
             node.state: node.state != "member",
-            "asleep": not any(placement.key in each.demanded for each in self._links.present.values()),
+            "asleep": not any(placement.key in each.awake for each in self._links.present.values()),
             "not ready": node.slot.role in ("full", "gateway") and not self._loads.of(node).is_ready,
         }
         return next(filter(conditions.get, conditions), "up")

@@ -44,6 +44,8 @@ ADOPTIONS_MAX = 50
 KEYS_SECONDS_MAX = 5.0
 """How long storing the access keys may take before the host stops taking clients."""
 
+SYSTEM_SECONDS = 10.0
+"""How long the members of the system cluster run after a use, before they pause."""
 RETIRED_SECONDS_MAX = 20.0
 RETIRE = Kind[tuple[str, int], bool]("retire")
 """Drains and stops the node with this identifier and number, so that its removal from Raft fails no transaction."""
@@ -92,6 +94,7 @@ class LocalNodes:
         self._are_keys_stale = True
         self._unapplied: set[str] = set()
         self._draining: set[str] = set()  # identifiers
+        self._system_needed_until = machine.monotonic() + SYSTEM_SECONDS  # A member that starts must catch up.
         self._wake = context.tasks.repeat("update this host's clusters", self._apply)
         context.control.on_rows.append(self._on_rows)
         trust.on_change.append(self._on_trust)
@@ -227,20 +230,41 @@ class LocalNodes:
             await asyncio.gather(*[self._supervisor.remove(each.identifier) for each in self._store.all()])
 
     def announce_demand(self) -> None:
-        """Tell all hosts which placements have demand here, so that they hold their nodes of those."""
-        records = filter(None, map(self._store.get, self._supervisor.demanded))
-        self._links.announce(demanded=frozenset(record.placement for record in records) - {"", SYSTEM})
+        """Tell all hosts which placements have demand here, so that they hold or keep their nodes of those."""
+
+        def placements(identifiers: frozenset[str]) -> frozenset[str]:
+            return frozenset(record.placement for record in filter(None, map(self._store.get, identifiers)))
+
+        demanded, suspended = placements(self._supervisor.demanded), placements(self._supervisor.suspended)
+        self._links.announce(
+            demanded=demanded - {"", SYSTEM},
+            suspended=suspended - {"", SYSTEM},
+            needs_system=SYSTEM in demanded or machine.monotonic() < self._system_needed_until,
+        )
+
+    def need_system(self) -> None:
+        """Have all members of the system cluster run for `SYSTEM_SECONDS` from now."""
+        self._system_needed_until = machine.monotonic() + SYSTEM_SECONDS
+        self.announce_demand()
 
     def _hold(self) -> None:
-        """Run this host's nodes of the system cluster, and of each placement that has demand on any host."""
-        demanded = {SYSTEM}.union(*(presence.demanded for presence in self._links.present.values()))
-        # A single node has no peers to run for. Its own demand would hold it, and so start it again when it exits.
-        records = filter(None, (self._store.get(each) for key in demanded for each in self._identifiers.get(key, ())))
-        identifiers = [each.identifier for each in records if each.membership is not None]
+        """Run this host's nodes of each placement that has demand on any host, and keep those of the suspended ones."""
+        present, placements = self._links.present.values(), self._state.placements
+        demanded = {SYSTEM for each in present if each.needs_system}.union(*(each.demanded for each in present))
+        suspended = {SYSTEM}.union(*(each.suspended for each in present))
+
+        # Gateways and storage nodes would lose their members during a pause, and only a running cluster shrinks.
+        demanded.update(key for key in suspended if key in placements and placements[key].extras)
 
         now = machine.monotonic()
-        self.held = {each: self.held.get(each, now) for each in identifiers}
-        self._supervisor.hold(frozenset(self.held))
+        self.held = {each: self.held.get(each, now) for each in self._replicated_nodes(demanded)}
+        self._supervisor.hold(frozenset(self.held), kept=frozenset(self._replicated_nodes(suspended)))
+
+    def _replicated_nodes(self, keys: set[str]) -> list[str]:
+        """Return the identifiers of this host's nodes of some placements, except for single nodes."""
+        # A single node has no peers to run for. Its own demand would hold it, and so start it again when it exits.
+        records = filter(None, (self._store.get(each) for key in keys for each in self._identifiers.get(key, ())))
+        return [each.identifier for each in records if each.membership is not None]
 
     def _on_cloned(self) -> None:
         self._hold()

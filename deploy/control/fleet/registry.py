@@ -130,13 +130,14 @@ class Registry:
         hosts = [node.host for node in placement.nodes if node.identifier == cluster.identifier]
         loads = [self._loads.by_host.get(host, {}).get(cluster.identifier) for host in hosts]
         running = [load for load in loads if load is not None]
+        is_awake = bool(running) or any(placement.key in each.suspended for each in self._links.present.values())
 
         # A node that is catching up may not have any table yet.
         sizes = [load.size_bytes for load in running if load.is_current or load.is_ready]
-        metered_bytes = self._store.accounts.size(cluster.journal_key).size_bytes if running else 0
+        metered_bytes = self._store.accounts.size(cluster.journal_key).size_bytes if is_awake else 0
         has_host = any(self._links.can_run(host, placement) for host in hosts)
         is_available = has_host and self._loads.is_available(placement)
-        return Condition(is_available, bool(running), max(sizes, default=metered_bytes or None))
+        return Condition(is_available, is_awake, max(sizes, default=metered_bytes or None))
 
     def password_secrets(self) -> list[bytes]:
         """Return the fleet's key and, until a rotation is told to finish, the one that it replaces."""

@@ -111,7 +111,8 @@ class Routes:
         self._published: object = None
         self._pinged_for_others_at: dict[str, float] = {}  # by host, on the monotonic clock
         links.serve(_PING_FOR_ME, self._ping_for_other)
-        tasks.repeat("check the links to the other hosts", self._check, TICK_SECONDS, rests_if=lambda: state.is_alone)
+        what = "check the links to the other hosts"
+        tasks.repeat(what, self._check, TICK_SECONDS, rests_if=lambda: state.is_alone, watches_hosts=True)
 
     def is_impaired(self, name: str) -> bool:
         """Check whether a direct connection to a host would get no timely answer."""

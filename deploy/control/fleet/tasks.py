@@ -20,18 +20,27 @@ RETRY_SECONDS = 1.0
 ACTIVE_SECONDS = 8.0
 """How long periodic steps keep their intervals after `stay_active`. It exceeds the pauses in any sequence of steps."""
 RESTING_SECONDS = 60.0
-"""The interval of all periodic steps after that."""
+"""The interval of all periodic steps after that, on a host that is alone."""
+QUIET_SECONDS = 2.0
+"""The same on a host of a larger fleet, which has to keep comparing its clock, for example."""
+GRID_SECONDS = 0.25
+"""Periodic steps run at multiples of this time. Waking the process costs more CPU time than most steps do."""
 
 
 class Tasks:
-    """Tasks that end together. The steps that `repeat` has registered also begin together, at `start`."""
+    """Tasks that end together. The steps that `repeat` has registered also begin together, at `start`.
+
+    Attributes:
+        resting_seconds: The least interval of periodic steps while there is no work (`stay_active`).
+    """
 
     def __init__(self) -> None:
+        self.resting_seconds = RESTING_SECONDS
         self._running: set[asyncio.Task[None]] = set()
         self._steps: list[Callable[[], Coroutine[Any, Any, None]]] = []
         self._has_started = False
         self._active_until = math.inf
-        self._resting: set[asyncio.Event] = set()  # each wakes a periodic step that is waiting for `RESTING_SECONDS`
+        self._resting: set[asyncio.Event] = set()  # each wakes a periodic step that is resting
 
     def start(self) -> None:
         """Start the repeated steps, in the order of their registration."""
@@ -60,12 +69,14 @@ class Tasks:
         seconds: float | None = None,
         *,
         rests_if: Callable[[], bool] = lambda: False,
+        watches_hosts: bool = False,
     ) -> Callable[[], None]:
         """Have `step` run at `start`, after each call of the returned function, after a failure, and every `seconds`.
 
         Args:
             what: Completes "could not …" in the log, which does not repeat an error.
             rests_if: While this holds, the step runs only every `RESTING_SECONDS` and after each `stay_active`.
+            watches_hosts: The step finds failures that no other host reports, so it rests only for `rests_if`.
         """
         assert not self._has_started, "the step would never run"
         wanted = asyncio.Event()
@@ -83,20 +94,25 @@ class Tasks:
                     await asyncio.sleep(RETRY_SECONDS)
                     continue
                 logged = ""
-                await self._wait(wanted, seconds, is_resting=rests_if())
+                is_quiet = not watches_hosts and machine.monotonic() > self._active_until
+                await self._wait(wanted, seconds, RESTING_SECONDS if rests_if() else self.resting_seconds * is_quiet)
 
         self._steps.append(run)
         return wanted.set
 
-    async def _wait(self, wanted: asyncio.Event, seconds: float | None, *, is_resting: bool) -> None:
-        """Wait until a step is wanted, or its interval has passed if it has one."""
+    async def _wait(self, wanted: asyncio.Event, seconds: float | None, resting_seconds: float) -> None:
+        """Wait until a step is wanted, or its interval has passed if it has one. `resting_seconds` may be 0."""
         if not seconds:
             await wanted.wait()
             return
-        if is_resting or machine.monotonic() > self._active_until:
+        if resting_seconds:
             self._resting.add(wanted)
-            seconds = max(seconds, RESTING_SECONDS)
-        timer = asyncio.get_running_loop().call_later(seconds, wanted.set)
+            seconds = max(seconds, resting_seconds)
+
+        # Rounding to the nearest multiple never makes a step follow its predecessor in less than half of its interval.
+        loop = asyncio.get_running_loop()
+        grid_seconds = min(GRID_SECONDS, seconds)
+        timer = loop.call_at(round((loop.time() + seconds) / grid_seconds) * grid_seconds, wanted.set)
         try:
             await wanted.wait()
         finally:

@@ -31,7 +31,7 @@ BUSY_SHARES = (0.3, 0.7)
 """A gateway retires if the serving nodes use less than the first on average, and one is added above the second."""
 MOVES_MAX = 16
 """How many sessions of one process may be looking for a node at a time."""
-Demand = Literal["starting", "active", "ending", "none"]
+Demand = Literal["starting", "active", "suspended", "ending", "none"]
 Time = Annotated[float, msgspec.Meta(ge=0)]  # which excludes NaN
 Label = Annotated[str, msgspec.Meta(max_length=200)]
 _Count = Annotated[int, msgspec.Meta(ge=0, le=1 << 54)]
@@ -141,9 +141,14 @@ class Sleep(msgspec.Struct, frozen=True):
     """Stop, unless `Status.sleep_at` has changed from this value. The service sends no client until it knows which.
 
     A node with peers or sessions refuses and ends its demand first. Without demand, a node with sessions pauses.
+
+    Attributes:
+        is_pause: The cluster's idle time has not ended, and all its nodes stay. The node refuses, and only suspends its
+            demand or, without demand, pauses.
     """
 
     sleep_at: float
+    is_pause: bool = False
 
 
 class Leave(msgspec.Struct, frozen=True):
@@ -244,8 +249,9 @@ class Status(msgspec.Struct, frozen=True):
         private_bytes: The memory that the process and its forked workers do not share with other clusters.
         is_refusal: This is the answer to `Sleep`: the cluster stays awake.
         demand: Whether the node needs its peers. While that is starting, it waits for them and takes no clients.
-            While it is ending, the node makes its last commits.
-        is_paused: The node has only idle sessions, and does nothing until one of them or the service sends something.
+            While it is suspended, they must stay but may pause. While it is ending, the node makes its last commits.
+        is_paused: The node does nothing until one of its sessions or the service sends something.
+        suspend_at: From when its demand may be suspended, on the monotonic clock, or None if it may not.
     """
 
     sleep_at: Time | None
@@ -254,6 +260,7 @@ class Status(msgspec.Struct, frozen=True):
     demand: Demand = "active"
     is_paused: bool = False
     load: NodeLoad | None = None
+    suspend_at: Time | None = None
 
 
 class Login(msgspec.Struct, frozen=True):

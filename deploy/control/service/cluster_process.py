@@ -9,10 +9,15 @@ A node with peers is asked twice. The first `Sleep` ends its demand: while its p
 would commit at a stop, and lets them catch up. The second comes when no other node holds it, and needs no quorum.
 
     demand:  active ──Sleep──▶ ending ──▶ none ──Wake, input, due work──▶ starting ──quorum──▶ active
-                                           └──Sleep──▶ exit, or pause if there are sessions
+              ▲ │            ▲             └──Sleep──▶ exit, or pause if there are sessions
+              │ ▼            │
+           suspended ──Sleep─┘
 
 Idle sessions do not keep a node awake. It pauses instead of exiting: it blocks its event loop, which Raft cannot tell
 from SIGSTOP. The thread that watches the KMS key continues. Sessions are not read until demand is active again.
+
+Long before its idle time ends, a member suspends its demand, and then all of the cluster's nodes pause
+(`Sleep.is_pause`). That commits and gives up nothing, so the next statement only has to confirm the leader.
 """
 
 from __future__ import annotations
@@ -39,6 +44,7 @@ from deploy.control.service.channel import (
     Locked,
     LoggedIn,
     Move,
+    NodeLoad,
     PeerSocket,
     Reload,
     Reroute,
@@ -110,6 +116,10 @@ POLL_SECONDS = (0.01, 0.25)
 """The (minimum, maximum) interval at which the process checks whether it is idle."""
 LINGER_SECONDS = 10.0
 """A cluster that nothing logs in to sleeps after this time, and one whose work is due within it stays awake."""
+RUNNING_SHARE = 1 / 30
+"""The share of its idle time after which a member suspends its demand, but not before `LINGER_SECONDS`."""
+BUSY_SHARE = 0.2
+"""A node that uses this share of a core without statements has background work, and does not pause."""
 LOGIN_SECONDS = 4.0
 """How long after the start, or after a new connection has logged in, clients wait for a slot instead of evicting."""
 LOCK_SECONDS_MAX = 5.0
@@ -303,7 +313,9 @@ class _ClusterProcess:
         self._has_peers = bool(node.config.node.members)
         self._idle_seconds = start.idle_seconds
         self._linger_seconds = min(start.idle_seconds, LINGER_SECONDS)
-        self._idle_until = self._active_at = self._takeover_began = 0.0
+        self._running_seconds = max(RUNNING_SHARE * start.idle_seconds, LINGER_SECONDS)
+        self._idle_until = self._active_at = self._takeover_began = self._needed_at = 0.0
+        self._is_kept = False  # The latest `Sleep` was a pause, so the peers have stayed.
         self.moved = MovedSessions(node, channel)
         self._sessions = IdleSessions(node, self.moved, self._take_demand)
         self._due_at = start.due_at
@@ -337,7 +349,7 @@ class _ClusterProcess:
             BorealError: The node has failed.
         """
         node, loop = self._node, asyncio.get_running_loop()
-        self._login_at = self._takeover_began = machine.monotonic()
+        self._login_at = self._takeover_began = self._needed_at = machine.monotonic()
         self._idle_until = self._login_at + self._linger_seconds
         self._has_started = True
         loop.add_signal_handler(signal.SIGTERM, self._stop)
@@ -387,11 +399,13 @@ class _ClusterProcess:
             is_paused = False
             is_refusal = self._asked is not None and self._asked.sleep_at != sleep_at
             if self._asked is not None and not is_refusal and not self._awaits_logins():
-                if not self._sessions and (self._demand == "none" or not self._has_peers):
+                if self._asked.is_pause:
+                    is_paused = self._prepare_pause(load)
+                elif not self._sessions and (self._demand == "none" or not self._has_peers):
                     return
-                is_refusal, is_paused = True, self._demand == "none"
-                if self._demand == "active":
-                    self._begin_transition("ending", self._end_demand())
+                else:
+                    is_paused = self._prepare_sleep()
+                is_refusal = True
 
             # Memory and load are measured only for a heartbeat, which is sent even if nothing has changed.
             if machine.monotonic() >= heartbeat_at or meter.is_outdated(load):
@@ -399,7 +413,7 @@ class _ClusterProcess:
                 heartbeat_at = machine.monotonic() + HEARTBEAT_SECONDS
 
             # If the channel is full, the next round tries again. The node pauses only once the service will know that.
-            status = Status(sleep_at, private_bytes, is_refusal, self._demand, is_paused, load)
+            status = Status(sleep_at, private_bytes, is_refusal, self._demand, is_paused, load, self._suspend_at)
             if (status != sent or is_refusal) and self._channel.offer(status):
                 sent = status
                 if is_refusal:
@@ -412,6 +426,47 @@ class _ClusterProcess:
                 async with asyncio.timeout(shortest if self._asked else min(shortest + self._idle_seconds, longest)):
                     await self._changed.wait()
             self._changed.clear()
+
+    @property
+    def _suspend_at(self) -> float | None:
+        """Return `Status.suspend_at`. A gateway would lose its member in a pause, and a single node costs little."""
+        suspend_at = max(self._active_at + self._running_seconds, self._needed_at + LINGER_SECONDS)
+        is_worthwhile = suspend_at + LINGER_SECONDS < self._idle_until
+        return suspend_at if self._has_peers and self._node.member is not None and is_worthwhile else None
+
+    def _prepare_pause(self, load: NodeLoad | None) -> bool:
+        """Answer a `Sleep` that is a pause: suspend the demand if it is active, or else return whether to pause now."""
+        node = self._node
+        if self._demand in ("starting", "ending"):
+            return False
+
+        # Only the archive's uploader knows immediately what that has.
+        is_archived = node.archiver is None or node.archiver.is_current
+        if node.archiver is not None and not is_archived:
+            node.archiver.hurry()
+
+        # Work that is unfinished may need the peers, which would pause too.
+        is_settled = node.member is None or node.replica.is_settled
+        if not (is_archived and is_settled) or (load is not None and load.cores > BUSY_SHARE):
+            self._take_demand()
+            self._needed_at = machine.monotonic()
+            return False
+
+        self._is_kept = node.member is not None
+        if self._demand == "active":
+            self._demand = "suspended"
+            self._sessions.stop_reading()
+            return False
+        return True
+
+    def _prepare_sleep(self) -> bool:
+        """Answer a `Sleep` with which the node cannot exit: end its demand, or else return whether to pause now."""
+        was_suspended, self._is_kept = self._demand == "suspended", False
+        if was_suspended:
+            self._sessions.resume_reading()
+        if self._demand in ("active", "suspended"):
+            self._begin_transition("ending", self._end_demand(was_suspended=was_suspended))
+        return self._demand == "none"
 
     @property
     def _has_jobs(self) -> bool:
@@ -438,8 +493,15 @@ class _ClusterProcess:
         """Start needing the peers again, unless the node already does."""
         if self._demand in ("starting", "active"):
             return
-        self._idle_until = machine.monotonic() + self._linger_seconds
-        self._takeover_began = machine.monotonic()
+        now = self._takeover_began = self._needed_at = machine.monotonic()
+        self._idle_until = max(now + self._linger_seconds, self._idle_until if self._demand == "suspended" else 0.0)
+        self._changed.set()
+
+        # Peers that have only paused answer within a round trip, which the statement's own strong read waits for.
+        if self._is_kept:
+            self._demand, self._is_kept = "active", False
+            self._sessions.resume_reading()
+            return
         self._node.hasten_election()
 
         # While its demand is only ending, the node's peers are still held, so it need not wait for them. Neither does a
@@ -450,10 +512,9 @@ class _ClusterProcess:
             self._begin_transition("starting", self._start_demand())
         else:
             self._demand, self._transition = "active", None
-        self._changed.set()
 
     def _begin_transition(self, demand: Demand, work: Coroutine[None, None, None]) -> None:
-        assert (self._demand, demand) in (("none", "starting"), ("active", "ending"))
+        assert (self._demand, demand) in (("none", "starting"), ("active", "ending"), ("suspended", "ending"))
         self._demand, self._transition = demand, asyncio.create_task(work)
         self._transition.add_done_callback(lambda _: self._changed.set())
 
@@ -477,6 +538,7 @@ class _ClusterProcess:
     async def _start_demand(self) -> None:
         """Wait for the peers that the holds are starting, and rejoin them before any session is read."""
         node = self._node
+        node.seek_sql_members()
         if self._has_peers and isinstance(node.journal, Member | GatewayClient):
             await wait_for_quorum(node.journal)
         if isinstance(node.sql, GatewaySql):
@@ -484,9 +546,11 @@ class _ClusterProcess:
         elif self._has_peers and node.services is not None:
             await node.services.region.join()
 
-    async def _end_demand(self) -> None:
-        """Make the last commits, and let the members catch up, while the peers are still held."""
+    async def _end_demand(self, *, was_suspended: bool) -> None:
+        """Make the last commits, and let the members catch up, while the peers are held."""
         node = self._node
+        if was_suspended and node.member is not None:
+            await wait_for_quorum(node.member)
         if node.sql is not None:
             if node.member is None:  # it can measure the databases only while the storage nodes run
                 await node.sql.usage_saver.save()
@@ -502,7 +566,7 @@ class _ClusterProcess:
     async def _pause(self) -> None:
         """Block the node until it has input or work, for at most `PAUSED_SECONDS_MAX`."""
         node = self._node
-        assert self._demand == "none"
+        assert self._demand in ("suspended", "none")
 
         # To the service a paused node is asleep, so it leaves the notes and the report of one that stops.
         self._note_jobs()
@@ -515,7 +579,9 @@ class _ClusterProcess:
         # The pause must count neither as a stall of the event loop nor as the silence of a leader.
         node.loop_waiting.stop()
         await self._sessions.block(self._channel, min(self._due_seconds() - self._linger_seconds, PAUSED_SECONDS_MAX))
-        if node.member is not None:
+        if self._is_kept:
+            node.replica.resume()
+        elif node.member is not None:
             node.replica.consensus.awaken()
         if node.journal.readiness is not None:
             node.journal.readiness.forget_refusal()

@@ -85,11 +85,13 @@ class IdleSessions:
                 transport.resume_reading()
 
     async def block(self, channel: Channel, seconds_max: float) -> None:
-        """Block the loop until a session or `channel` has input, or a session may have to end. Needs `stop_reading`."""
-        assert self._selector is not None
+        """Block the loop until a session or `channel` has input, or a session may have to end."""
+        assert self._selector is not None or not self._connections, "`stop_reading` has been called for any sessions"
         deadline = min((each.limits.idle_deadline for each in self._clients), default=math.inf)
         until = machine.monotonic() + min(seconds_max, deadline - asyncio.get_running_loop().time())
-        descriptors = [self._selector.fileno(), channel.socket.fileno(), *self._moved.descriptors()]
+        descriptors = [channel.socket.fileno(), *self._moved.descriptors()]
+        if self._selector is not None:
+            descriptors.append(self._selector.fileno())
 
         # A revocation changes only a file, so the pause is interrupted regularly to look for one.
         while (seconds := until - machine.monotonic()) > 0:

@@ -60,7 +60,8 @@ class Monitor(ABC):
         states = dict.fromkeys(supervisor.nodes_where(lambda it: it.is_failing) | self._maintenance.damaged, "failing")
         states |= dict.fromkeys(supervisor.nodes_where(lambda it: it.is_locked), "locked")
         for each in self._store.all():
-            counts[states.get(each.identifier, "running" if supervisor.is_running(each.identifier) else "asleep")] += 1
+            is_running = supervisor.is_running(each.identifier) or supervisor.is_kept(each.identifier)
+            counts[states.get(each.identifier, "running" if is_running else "asleep")] += 1
         found: list[Sample] = [("boreal_host_nodes", {"state": state}, count) for state, count in counts.items()]
         if backups := self._maintenance.backups.values():
             oldest = min(each.current_at for each in backups)

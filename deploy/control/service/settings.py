@@ -97,7 +97,8 @@ class ServiceSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_
             Both ports serve it for its names, except for the endpoints of clusters. URLs use its first host name,
             unless it covers the name in `pg_host` or, with a wildcard address there, in `fleet_host`.
         source_vpcs, organizations: As for a node. They apply to API calls and to logins.
-        idle_seconds: A cluster goes to sleep when its sessions have been closed or idle for this long.
+        idle_seconds: A cluster goes to sleep when its sessions have been closed or idle for this long. A replicated
+            one pauses after a thirtieth of that time, but not before 10 seconds.
         awake_max: Maximum number of clusters that are awake. At the limit, the cluster that has been idle longest goes
             to sleep early. If none is idle, the clients of other clusters wait.
         awake_bytes_max: Limit on the private memory of the clusters that are awake, with the same effects as

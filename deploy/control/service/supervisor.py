@@ -11,6 +11,9 @@ A node of a replicated cluster has *demand* while it has a caller, a session, id
 *holds* the cluster's nodes on all hosts. A hold keeps a node running but gives it no demand, so holds form no cycle.
 A node with idle sessions pauses instead of exiting (`cluster_process`), and then counts only against the memory limit.
 So does a *forwarder*: the process of a stopped node that still has the clients of `moved_sessions`.
+
+For most of its idle time, a member's demand is *suspended*. The fleet then only *keeps* the cluster's nodes: they
+pause, with their connections and their leader, and the next hold ends that. The cluster still counts as awake.
 """
 
 from __future__ import annotations
@@ -97,9 +100,12 @@ class _Process(Child):
     has_had_clients: bool = False
     has_had_logins: bool = False  # since its demand began
     sleep_at: float | None = None
+    suspend_at: float | None = None
     private_bytes: int = STARTING_BYTES
     demand: Demand = "active"
     is_held: bool = False
+    is_kept: bool = False
+    was_kept: bool = False  # when it was last sent `Sleep`
     is_paused: bool = False
     load: NodeLoad | None = None
     routes: Reroute | None = None  # the latest that it has been sent
@@ -115,10 +121,23 @@ class _Process(Child):
     def takes_peers(self) -> bool:
         return self.phase in ("starting", "serving") and not self.is_paused
 
+    @property
+    def pause_at(self) -> float:
+        """Return when a node within its idle time is to suspend its demand or, having done so, to pause."""
+        if self.demand == "suspended":
+            return math.inf if self.is_held or self.is_paused else -math.inf
+        return math.inf if self.suspend_at is None else self.suspend_at
+
+    def retire(self, *, is_pause: bool) -> None:
+        """Send `Sleep`, unless the channel is full."""
+        assert self.sleep_at is not None
+        if self.channel.offer(Sleep(self.sleep_at, is_pause)):
+            self.phase, self.was_kept = "retiring", is_pause
+
     def wake(self, *, has_caller: bool) -> None:
         """Send `Wake` if a caller or a hold needs that."""
         was_paused = self.is_paused
-        if has_caller and self.demand in ("ending", "none") and self.channel.offer(Wake(has_demand=True)):
+        if has_caller and self.demand in ("suspended", "ending", "none") and self.channel.offer(Wake(has_demand=True)):
             self.demand, self.is_paused = "starting", False
         elif self.is_held and self.is_paused and self.channel.offer(Wake(has_demand=False)):
             self.is_paused = False
@@ -155,7 +174,11 @@ class _Cluster:
     def has_demand(self) -> bool:
         if self.process is None:  # a caller that still waits for room has none
             return self.caller_count > len(self.waiters)
-        return self.process.demand != "none" or self.caller_count > 0
+        return self.process.demand not in ("suspended", "none") or self.caller_count > 0
+
+    @property
+    def is_suspended(self) -> bool:
+        return self.process is not None and self.process.demand == "suspended"
 
     def answer(self, error: SqlError | None) -> None:
         for waiter in self.waiters:
@@ -189,7 +212,7 @@ class Hooks:
         destinations: Where the sessions go that leave a node. None means the supervisor's own nodes.
         admit: Raises SqlError if a quota does not allow a client to wake a node.
         limits, applied_by, addresses: Return these fields of `Start` for a node that starts.
-        on_demand: Called after `Supervisor.demanded` has changed.
+        on_demand: Called after `Supervisor.demanded` or `Supervisor.suspended` has changed.
         on_login: Called with the identifier of a node, and the address and port of a client that has logged in.
         on_metered: Called with the usage that a node has reported.
         on_stream_message: Called with the identifier of a node and a message that it has sent about its streams.
@@ -210,7 +233,7 @@ class Supervisor:
     """The processes of all clusters.
 
     Attributes:
-        demanded: The identifiers of the local nodes that have demand.
+        demanded, suspended: The identifiers of the local nodes that have demand, and whose demand is suspended.
     """
 
     def __init__(self, settings: ServiceSettings, store: ClusterStore) -> None:
@@ -223,8 +246,10 @@ class Supervisor:
         self._forwarders: dict[_Process, str] = {}  # with the `name` for `end_forwarders`
         self._hooks = Hooks()
         self.demanded: frozenset[str] = frozenset()
+        self.suspended: frozenset[str] = frozenset()
         self.accounts = store.accounts
         self._held: frozenset[str] = frozenset()
+        self._kept: frozenset[str] = frozenset()
         self._detours: Detours = {}
         self._removed: dict[str, Cluster] = {}
         self._others_stopped_at = machine.uptime_seconds()
@@ -275,6 +300,10 @@ class Supervisor:
         cluster = self._clusters.get(identifier)
         return cluster is not None and cluster.process is not None and not cluster.process.is_paused
 
+    def is_kept(self, identifier: str) -> bool:
+        """Check whether the node has a process that stays, paused or not, because its cluster is awake."""
+        return identifier in self._kept and self.is_awake(identifier)
+
     def stopped_at(self, identifier: str) -> float:
         """Return when this host last restarted or removed a node (monotonic), or infinity while the node stops."""
         return self._clusters[identifier].stopped_at if identifier in self._clusters else -math.inf
@@ -305,8 +334,13 @@ class Supervisor:
         """Check whether the cluster had webhooks or unfinished jobs when this member last stopped or paused."""
         return (self._store.directory(identifier) / JOBS_NAME).exists()
 
-    def hold(self, identifiers: frozenset[str]) -> None:
-        """Replace the set of nodes that must run for the sake of others. Ignore those that may not run now."""
+    def hold(self, identifiers: frozenset[str], kept: frozenset[str] = frozenset()) -> None:
+        """Replace the set of nodes that must run for the sake of others. Ignore those that may not run now.
+
+        Args:
+            kept: The nodes that pause instead of exiting, unless they are held. This starts none.
+        """
+        self._kept = kept
         self._held = frozenset(each for each in identifiers if self.refusal(each) is None)
         for identifier in self._held - self._clusters.keys():
             self._clusters[identifier] = _Cluster(identifier)
@@ -338,8 +372,9 @@ class Supervisor:
 
     @property
     def in_use(self) -> set[str]:
-        """Return those of `demanded` to which a client has logged in. Anyone can wake the others."""
-        processes = {name: cluster.process for name, cluster in self._clusters.items() if name in self.demanded}
+        """Return those of `demanded` and `suspended` to which a client has logged in. Anyone can wake the others."""
+        names = self.demanded | self.suspended
+        processes = {name: cluster.process for name, cluster in self._clusters.items() if name in names}
         return {name for name, process in processes.items() if process is not None and process.has_had_logins}
 
     def offer(self, identifier: str, client: machine.Socket, message: Client) -> bool:
@@ -418,7 +453,7 @@ class Supervisor:
         """Pass a CancelRequest to the nodes that may have issued its key. Members of different clusters share IDs."""
         for process in self._processes.values():
             may_know = process_id >> NODE_SHIFT in process.key_numbers or (process_id, secret) in process.moved_keys
-            if may_know and process.demand != "none":
+            if may_know and process.demand not in ("suspended", "none"):
                 process.channel.offer(Cancel(process_id, secret))
 
     def send(self, identifier: str, message: StreamOrders | Grant | Shed | Evacuate | Limits | Upload) -> None:
@@ -537,7 +572,7 @@ class Supervisor:
             is_held = cluster.identifier in self._held
             is_needed = is_held or bool(cluster.waiters)
             if (process := cluster.process) is not None:
-                process.is_held = is_held
+                process.is_held, process.is_kept = is_held, cluster.identifier in self._kept
                 self._kill_if_hung(cluster, process, now)
                 times.append(process.kill_at)
                 process.wake(has_caller=cluster.caller_count > 0)
@@ -574,8 +609,10 @@ class Supervisor:
         # The event only wakes the peers' connections that are waiting now.
         self._scheduled.set()
         self._scheduled.clear()
-        if (demanded := frozenset(name for name, each in self._clusters.items() if each.has_demand)) != self.demanded:
-            self.demanded = demanded
+        demanded = frozenset(name for name, each in self._clusters.items() if each.has_demand)
+        suspended = frozenset(name for name, each in self._clusters.items() if each.is_suspended)
+        if (demanded, suspended) != (self.demanded, self.suspended):
+            self.demanded, self.suspended = demanded, suspended
             self._hooks.on_demand()
 
     def _kill_if_hung(self, cluster: _Cluster, process: _Process, now: float) -> None:
@@ -619,19 +656,25 @@ class Supervisor:
 
     def _retire(self, new_count: int, now: float) -> float:
         """Send `Sleep` where idle time is over or `new_count` processes need room. Return when to do so again."""
-        # Nodes without demand come first, and then the others by the end of their idle time. So the first node that may
-        # stay ends the search.
-        for process in sorted(self._idle(), key=lambda each: (each.demand == "active", each.sleep_at)):
-            assert process.sleep_at is not None
+        times, lacks_room = [math.inf], True
 
-            # A node is left alone while its demand is starting or ending, while it is held, and once it has paused.
-            if process.demand != "active" and (process.demand != "none" or process.is_held or process.is_paused):
-                continue
-            if process.demand == "active" and now < process.sleep_at and not self._shortage(new_count, self._staying()):
-                return process.sleep_at
-            if process.channel.offer(Sleep(process.sleep_at)):
-                process.phase = "retiring"
-        return math.inf
+        # Nodes without demand come first, and then the others by the end of their idle time, which is the order in
+        # which they make room. A node is left alone while its demand is starting or ending.
+        for process in sorted(self._idle(), key=lambda each: (each.demand != "none", each.sleep_at)):
+            assert process.sleep_at is not None
+            if process.demand == "none":
+                has_obeyed = process.is_paused and process.was_kept == process.is_kept
+                if not (process.is_held or has_obeyed):
+                    process.retire(is_pause=process.is_kept)
+            elif process.demand in ("active", "suspended"):
+                lacks_room = lacks_room and self._shortage(new_count, self._staying())
+                if now >= process.sleep_at or lacks_room:
+                    process.retire(is_pause=False)
+                elif now >= process.pause_at:
+                    process.retire(is_pause=True)
+                else:
+                    times.append(min(process.sleep_at, process.pause_at))
+        return min(times)
 
     def _evict_paused(self, now: float) -> float:
         """Stop paused nodes whose idle time is over, if only that frees the memory for one more process.
@@ -639,9 +682,10 @@ class Supervisor:
         This ends their sessions. Return when to check again.
         """
         # Idle nodes that can exit free their memory without ending a session, so they count as gone.
-        leaving = {each for each in self._idle() if not (each.is_paused or each.is_held)}
+        leaving = {each for each in self._idle() if each.demand == "suspended" or not (each.is_paused or each.is_held)}
         staying = [each for each in self._staying() if each not in leaving]
-        for process in sorted((each for each in staying if each.is_paused), key=lambda each: each.sleep_at or 0.0):
+        asleep = [each for each in staying if each.is_paused and not each.is_kept]
+        for process in sorted(asleep, key=lambda each: each.sleep_at or 0.0):
             if not self._lacks_memory(1, staying):
                 break
             if process.sleep_at is not None and now < process.sleep_at:
@@ -776,7 +820,7 @@ class Supervisor:
 
     def _note_status(self, cluster: _Cluster, process: _Process, status: Status) -> None:
         self._set_condition(cluster.identifier, self.condition(cluster.identifier).with_key())
-        process.sleep_at, process.demand = status.sleep_at, status.demand
+        process.sleep_at, process.suspend_at, process.demand = status.sleep_at, status.suspend_at, status.demand
         process.has_had_logins &= status.demand != "none"
         process.is_paused, process.load = status.is_paused, status.load
         process.private_bytes = max(status.private_bytes, STARTING_BYTES)

@@ -223,6 +223,11 @@ class Archiver:
         is_behind = (position := self.held_after) is not None and position < self._position()
         return max(trusted_time() - self.state.current_at, 0.0) if is_behind else 0.0
 
+    @property
+    def is_current(self) -> bool:
+        """Check whether the archive is known to have all commits but those of the last few seconds, and its base."""
+        return self.lag_seconds <= 2 * UPLOAD_SECONDS and not self.state.progress
+
     def address_for(self, position: int) -> str:
         """Return the archive's address if the tables can be rebuilt from it at `position` or later, or else ""."""
         address, state = self._config.archive.archive, self.state

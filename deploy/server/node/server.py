@@ -314,6 +314,7 @@ class Node:
             url = await (self._listen_admin_only if context.hosted_as else self._listen_http)(control)
             control.open(url)
             self._closing.callback(control.close)
+        self.seek_sql_members()
         await journal.join()
         if self.sql is not None:
             pg_host = await self._serve_sql(self.sql)
@@ -405,6 +406,16 @@ class Node:
             await self.archiver.finish()
         await self._closing.aclose()
         self.stopped.set()
+
+    def seek_sql_members(self) -> None:
+        """Start connecting a member of a multi-region cluster to the others that may serve SQL.
+
+        A cluster that wakes does so during its election, because the first write needs their lock tokens.
+        """
+        if self._peers and self.member is not None and self.services is not None:
+            transport = self.replica.transport
+            names = transport.possible_sql_members()
+            self.services.region.seek({peer.name: peer for peer in transport.peers if peer.name in names})
 
     def hasten_election(self) -> None:
         """Have a member without a leader campaign as soon as that is safe. The node need not have started."""

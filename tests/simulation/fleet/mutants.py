@@ -4,6 +4,8 @@
 
 They are the eleven races of the control plane before this simulation existed, and the five faults of release 0.2.0.
 No operation or check may be written for one of them, because they stand for the faults that are not known yet.
+
+`SHORTCUTS` break the protocols' shortcuts instead. Each has a scenario, whose test fails unless that notices the fault.
 """
 
 from __future__ import annotations
@@ -178,8 +180,18 @@ MUTANTS = {
     ),
 }
 
+_CONSENSUS = "journal.raft.consensus:Consensus"
+SHORTCUTS: dict[str, Edit] = {
+    "pause_renews_lease": Edit(f"{_CONSENSUS}.resume", "self._SyncObj__lastResponseTime", "self._peers.acknowledged"),
+    "pause_counts_as_silence": Edit(f"{_CONSENSUS}.resume", "if not self.is_leader and", "if False and"),
+    "any_pair_is_majority": Edit(f"{_CONSENSUS}.may_grant", "len(self.voters) <= 3", "True"),
+    "grant_outlasts_leader_lease": Edit(f"{_CONSENSUS}.grant_read_lease", "len(self.voters) > 3 or ", ""),
+    "vote_promises_nothing": Edit(f"{_CONSENSUS}._annotate", "self._leader_contact_at, message[", "_, message["),
+    "hello_grants_pre_vote": Edit("journal.runtime.histories:Histories.compare", "if not theirs.is_sticky", "if True"),
+}
+
 
 def install(name: str, undoing: ExitStack = _installed) -> None:
     """Put a fault into the code, until `undoing` is closed. Raise KeyError for an unknown name."""
-    for edit in MUTANTS[name].edits:
+    for edit in [SHORTCUTS[name]] if name in SHORTCUTS else MUTANTS[name].edits:
         edit.apply(undoing)

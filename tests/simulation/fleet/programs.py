@@ -22,7 +22,7 @@ from deploy.control.fleet import identity
 from deploy.control.fleet.host_labels import LogNames
 from deploy.control.fleet.server import serve_host
 from deploy.control.fleet.state import State
-from deploy.control.service.channel import CLUSTER_CODEC, SERVICE_CODEC, Forked, Start, Stopped
+from deploy.control.service.channel import CLUSTER_CODEC, SERVICE_CODEC, Forked, Start, Status, Stopped
 from deploy.control.service.cluster_process import run_node
 from deploy.control.service.clusters import SYSTEM
 from deploy.control.service.settings import ServiceSettings
@@ -78,6 +78,7 @@ class NodeProcess(Process):
 
     Attributes:
         is_forwarder: The node has stopped, and its process only keeps the connections of sessions that have moved.
+        is_paused: What its latest status has said.
         stopping_since: When its node has begun to stop, or infinity if that is not in progress.
         waited_seconds: For how long it claims to have waited for a core.
     """
@@ -85,7 +86,7 @@ class NodeProcess(Process):
     def __init__(self, start: Start, end: Any, parent: Process) -> None:
         self.start, settings = start, start.config.node
         self.identifier = Path(settings.data_directory).parent.name
-        self.stopping_since, self.waited_seconds = math.inf, 0.0
+        self.stopping_since, self.waited_seconds, self.is_paused = math.inf, 0.0, False
         self.is_system, self.is_forwarder = self.identifier == SYSTEM, False
         super().__init__(parent.computer, f"{self.identifier[:4]}/{settings.name}", self._run, parent)
         self._descriptor = sockets.open_descriptor(end.endpoint, self)
@@ -101,7 +102,12 @@ class NodeProcess(Process):
             self.is_forwarder |= isinstance(message, Stopped) and message.is_forwarding
             Channel.send(channel, message, *arguments)
 
-        vars(channel)["send"] = send
+        def offer(message: object, *arguments: Any) -> bool:
+            if isinstance(message, Status):
+                self.is_paused = message.is_paused
+            return Channel.offer(channel, message, *arguments)
+
+        vars(channel).update(send=send, offer=offer)
         settings = self.start.config.node
         trace.counts[f"started: {settings.kind}"] += 1
         if settings.joining and not Path(settings.data_directory, "journal").exists():

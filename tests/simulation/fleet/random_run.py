@@ -15,6 +15,7 @@ from functools import partial
 from typing import Any
 
 from deploy.control.fleet import conversion
+from deploy.control.service.cluster_process import LINGER_SECONDS
 from deploy.server.backup.encryption import EncryptingTarget
 from deploy.server.backup.prune import read_backup, spans
 from deploy.server.backup.target import open_target
@@ -31,6 +32,8 @@ HEAL_SECONDS_MAX = 120.0
 SLEEP_SECONDS_MAX = 120.0
 STOP_SECONDS_MAX = 6.0
 IDLE_SECONDS = 3.0
+PAUSING_IDLE_SECONDS = 30.0
+"""An idle time that is long enough for a cluster to pause before it sleeps."""
 
 chance = kernel.chance
 
@@ -114,7 +117,7 @@ class Plan:
 
         # Some shapes are there for one activity: ranges change how a branch is made, and a spare host allows evictions.
         always = ["branch"] * is_large + ["fill"] * (len(regions) > 3)
-        return cls(
+        plan = cls(
             regions,
             is_large,
             has_dns=chance.random() < 0.5,
@@ -130,6 +133,9 @@ class Plan:
             sale_share=chance.choice((0.0, 0.2)),
             bucket_seconds=chance.choice((0.01, 0.5, 0.5)),
         )
+        if chance.random() < 0.5:
+            settings["idle_seconds"] = PAUSING_IDLE_SECONDS
+        return plan
 
 
 class Run:
@@ -205,7 +211,8 @@ class Run:
         if kind == "branch":
             operations.branch(fleet, ledger, ledger.name, list(ledger.acknowledged))
         elif kind == "rest":
-            operations.rest(self.clients, IDLE_SECONDS + chance.expovariate(0.2))
+            rest_seconds = min(fleet.hosts[0].settings.idle_seconds, LINGER_SECONDS)
+            operations.rest(self.clients, rest_seconds + chance.expovariate(0.2))
         elif kind == "bulk":
             operations.load_in_bulk(fleet, ledger, "bulk", chance.choice((50_000, 500_000)))
         elif kind == "rush":
@@ -280,7 +287,10 @@ def _check_end(fleet: Fleet, identifier: str, clients: list[Client], pool: list[
     # Connections that are only open must not keep a cluster awake.
     for client in clients:
         client.is_paused, client.keeps_connection = True, chance.random() < 0.5
-    until(is_asleep, SLEEP_SECONDS_MAX, "a cluster whose clients are idle does not sleep")
+    if fleet.hosts[0].settings.idle_seconds > LINGER_SECONDS and chance.random() < 0.7:
+        time.sleep(LINGER_SECONDS)  # It only pauses.
+    else:
+        until(is_asleep, SLEEP_SECONDS_MAX, "a cluster whose clients are idle does not sleep")
     time.sleep(chance.expovariate(0.5))
     for client in clients:
         client.is_paused = False
