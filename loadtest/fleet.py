@@ -33,7 +33,7 @@ Pair = tuple[str, str]
 class LocalFleet(Service):
     """`boreal serve --regions`. Clients of the second region are proxied by the host of the first."""
 
-    flags = ("--regions", ",".join(REGIONS), "--zones", "1")
+    flags: tuple[str, ...] = ("--regions", ",".join(REGIONS), "--zones", "1")
 
     def create_pairs(self, count: int, side: int = 0) -> list[Pair]:
         """Create multi-region clusters with a table `t`, and return their IDs in the first two regions.
