@@ -154,7 +154,7 @@ class Stage:
             return [
                 node
                 for node in self.others(other_than)
-                if node.up and node.replica and node.replica.is_leader and node.replica.consensus.has_lease
+                if node.up and node.replica and node.replica.is_leader and node.replica.reads.has_lease
             ]
 
         await self._until(lambda: bool(leaders()), "no leader")

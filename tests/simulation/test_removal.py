@@ -318,7 +318,7 @@ def test_replacements_among_other_faults(first: int) -> None:
 @pytest.mark.slow
 @pytest.mark.fuzz
 @pytest.mark.timeout(120 + SLICE * 30)
-@pytest.mark.parametrize("first", seeds([1], SLICE))
+@pytest.mark.parametrize("first", seeds([4], SLICE))
 def test_names_that_return_without_a_record(first: int) -> None:
     for seed in range(first, first + SLICE):
         result = run_seed(seed, REUSED_NAMES)

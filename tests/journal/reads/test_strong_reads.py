@@ -279,7 +279,7 @@ def test_a_leaders_lease_is_not_trusted_before_its_first_commit() -> None:
         leader = await cluster.leader()
         await cluster.commit(1)
         consensus = leader.consensus
-        consensus._first_of_term = consensus.committed_index + 1
+        consensus._known_from = consensus._first_of_term = consensus.committed_index + 1
         answers: list[Verdict | None] = []
         leader.reads.barrier(answers.append)
         assert answers == []

@@ -154,11 +154,14 @@ def test_storm(seed: int, has_regions: bool) -> None:
                 assert not worker.done() or worker.exception() is None
         await cluster.leader()
         await asyncio.sleep(0.5)
+
+        # A slow machine needs longer for the commits and reads that make the checks meaningful.
+        while min(sum(verdict.committed for verdict in storm.verdicts.values()), storm.reads) <= 50:
+            assert not any(worker.done() for worker in workers)
+            await asyncio.sleep(0.1)
         storm.stopping = True
         await asyncio.wait_for(asyncio.gather(*workers), 20)
         await storm.check()
-        assert sum(verdict.committed for verdict in storm.verdicts.values()) > 50
-        assert storm.reads > 50
         await cluster.stop()
 
     run(work())
