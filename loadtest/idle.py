@@ -1,6 +1,7 @@
 """Measures what idle multi-region clusters cost, and how many round trips their first statements take.
 
-    python -m loadtest.idle one --baseline 326d8b6d      one cluster: CPU time while idle, and the first statements
+    python -m loadtest.idle one --baseline 326d8b6d      the CPU time of idle hosts, and of one idle cluster
+    python -m loadtest.idle wake --baseline 326d8b6d     the first statements of a sleeping cluster
     python -m loadtest.idle many --clusters 200          idle clusters with open connections, and the loss of a region
 
 Each run starts a fleet with one host in each of three regions on this machine, `ROUND_TRIP_MS` apart, and prints one
@@ -17,8 +18,9 @@ import signal
 import statistics
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -112,6 +114,7 @@ def measure_waking(tree: Path) -> Figures:
         [pair] = fleet.create_pairs(1)
         for prefix in ("", "region_down_"):
             if prefix:
+                fleet.wait_for_sleep()
                 _kill_region(fleet, REGIONS[1])
             for name, statement in (("read", READ), ("write", WRITE)):
                 samples = []
@@ -168,20 +171,19 @@ def measure_many(tree: Path, cluster_count: int) -> Figures:
 def main() -> None:
     """Parse the arguments, and print the figures."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("measurement", choices=("one", "many"))
+    parser.add_argument("measurement", choices=("one", "wake", "many"))
     parser.add_argument("--clusters", type=int, default=200, help="number of clusters for `many`")
     parser.add_argument("--baseline", metavar="COMMIT", help="measure this commit too")
     arguments = parser.parse_args()
+    many = partial(measure_many, cluster_count=arguments.clusters)
+    measurements: dict[str, Callable[[Path], Figures]] = {"one": measure_idle, "wake": measure_waking, "many": many}
 
     with contextlib.ExitStack() as stack:
         trees = {"this build": ROOT}
         if arguments.baseline:
             trees[arguments.baseline] = stack.enter_context(checkout(arguments.baseline))
         for name, tree in trees.items():
-            if arguments.measurement == "one":
-                figures = measure_idle(tree) | measure_waking(tree)
-            else:
-                figures = measure_many(tree, arguments.clusters)
+            figures = measurements[arguments.measurement](tree)
             print(json.dumps({"build": name} | {key: round(value, 2) for key, value in figures.items()}), flush=True)
 
 
