@@ -6,7 +6,8 @@ The fleet has one host in each of three regions on this machine. Each SQL proces
 CPU quota as soon as it exists. That quota stands for a core, so the ratios are projections for a host with more cores.
 The hosts, the other region's member and the witness have no quota.
 
-    saturate one process ─▶ low load ─▶ eight times that ─▶ low load ─▶ grow again, and saturate four processes
+    a fleet that must not grow:  saturate one process
+    another fleet:               low load ─▶ eight times that ─▶ low load ─▶ grow again, and saturate four processes
 
 Saturating clients send each statement as soon as they have the previous result. The others keep to a schedule, and
 their latency includes the time by which they are late. All reconnect at an interval, like those of a pool, and then
@@ -42,9 +43,9 @@ from loadtest.regions.cluster import Member, three_regions
 
 ROWS = 20_000
 PROCESSES = 4
-GROW_SECONDS, SHRINK_SECONDS = 14, 4
-PHASE_SECONDS_MAX = 70
-LOW_SHARE = 0.25
+GROW_SECONDS, SHRINK_SECONDS = 8, 4
+PHASE_SECONDS_MAX = 60
+LOW_SHARE = 0.15
 """The low load, as a share of the rate that saturates one process."""
 GROUPS, GROUP_CLIENTS, SATURATING_CLIENTS = 8, 4, 256
 QUERIES = "range queries"
@@ -186,12 +187,11 @@ def _period(warm_up_seconds: int, seconds: int) -> range:
 
 
 def _saturate(clients: _Clients, run: Run) -> dict[str, range]:
-    """Run each script without a limit, too briefly for the cluster to grow, and return the seconds that count."""
+    """Run each script without a limit, and return the seconds that count."""
     periods = {}
     for name in SCRIPTS:
         with replace(clients, count=SATURATING_CLIENTS, lifetime_seconds=PHASE_SECONDS_MAX).working(run, name, 1):
-            periods[name] = _period(5, GROW_SECONDS - 7)  # The clients log in first.
-        time.sleep(4 if run.process_count == 1 else 0)  # so that the member reports a pause
+            periods[name] = _period(6, 8)  # The clients log in first.
     return periods
 
 
@@ -210,38 +210,43 @@ def _vary_load(clients: _Clients, run: Run, low_rate: float) -> dict[str, range]
     return periods
 
 
-def measure(quota: float, lifetime_seconds: int, chart: Path | None) -> None:
-    """Run all phases on a new fleet, print the results, and write the chart to a file unless that is None."""
-    run, done = Run(), threading.Event()
-    settings: dict[str, Any] = {
-        "grow_seconds": GROW_SECONDS,
-        "shrink_seconds": SHRINK_SECONDS,
-        "gateways_max": PROCESSES - 1,
-    }
-    with ExitStack() as stack:
-        script = Path(stack.enter_context(tempfile.TemporaryDirectory()), "script")
-        stack.enter_context(limited({os.getpid(): None}))  # so that the clients and hosts do not wait for other work
-        inline = {"slice_ms_max": 1000}  # A forked worker would have a core of its own, but shares the quota.
-        member = stack.enter_context(three_regions(inline, wan="", **settings)).leader
+@contextmanager
+def _fleet(run: Run, quota: float, process_count_max: int, lifetime_seconds: int) -> Iterator[_Clients]:
+    """Run a fleet whose cluster has the table, and record in `run` what happens to it."""
+    settings: dict[str, Any] = {"grow_seconds": GROW_SECONDS, "shrink_seconds": SHRINK_SECONDS}
+    inline = {"slice_ms_max": 1000}  # A forked worker would have a core of its own, but shares the quota.
+    with (
+        tempfile.TemporaryDirectory() as directory,
+        limited({os.getpid(): None}),  # so that the clients and hosts do not wait for other work
+        three_regions(inline, wan="", gateways_max=process_count_max - 1, **settings) as cluster,
+        ThreadPoolExecutor(2) as threads,
+    ):
+        member, done = cluster.leader, threading.Event()
         with psycopg.connect(member.target.conninfo, autocommit=True) as connection:
             connection.execute(_SCHEMA)
-
-        threads = stack.enter_context(ThreadPoolExecutor(2))
-        stack.callback(done.set)
         watchers = [
             threads.submit(_limit_processes, member, quota, run, done),
             threads.submit(_watch_sessions, member, run, done),
         ]
-        clients = _Clients(member, script, GROUP_CLIENTS, lifetime_seconds)
+        try:
+            yield _Clients(member, Path(directory, "script"), GROUP_CLIENTS, lifetime_seconds)
+        finally:
+            done.set()
+        for each in watchers:
+            each.result()
+
+
+def measure(quota: float, lifetime_seconds: int, chart: Path | None) -> None:
+    """Run all phases, print the results, and write the chart to a file unless that is None."""
+    run = Run()
+    with _fleet(run, quota, 1, lifetime_seconds) as clients:
         alone = _saturate(clients, run)
+    with _fleet(run, quota, PROCESSES, lifetime_seconds) as clients:
         phases = _vary_load(clients, run, LOW_SHARE * run.rate(alone[QUERIES]))
         with clients.working(run, QUERIES, GROUPS):
             _await_count(run, PROCESSES)
             time.sleep(5)  # The last gateway is still starting.
         grown = _saturate(clients, run)
-        done.set()
-        for each in watchers:
-            each.result()
 
     def figures(seconds: range) -> str:
         count = max(run.counts.get(each, 0) for each in seconds)

@@ -45,7 +45,9 @@ def main() -> None:
     command.add_argument("--rows", type=int, default=10_000)
     command.set_defaults(run=lambda given: inserts.run(given.rows))
     command = commands.add_parser("cores", help="the cost of a transaction at each kind of gateway")
-    command.add_argument("--transactions", type=int, default=3000, help="in each measurement with several clients")
+    command.add_argument(
+        "--transactions", type=int, default=3000, help="short ones, in each measurement with 8 clients"
+    )
     command.add_argument("--rounds", type=int, default=3)
     command.set_defaults(run=lambda given: cores.run(given.transactions, given.rounds))
     command = commands.add_parser("skew", help="the ranges follow a skewed load")

@@ -34,13 +34,19 @@ INSERT INTO account SELECT g, 0, repeat('x', 80) FROM generate_series(1, {ROWS})
 INSERT INTO parent SELECT generate_series(1, {ROWS})
 """
 # pgbench keeps `n` between a client's transactions, so no run uses the ID or the parent of an earlier one.
-_NEXT = "\\set n :n + 1\n\\set id :n * 8 + :client_id\n"
+_INSERT = f"""\\set n :n + 1
+\\set id :n * {CLIENTS} + :client_id
+\\set parent 1 + :id * 7919 % {ROWS}
+\\set code hash(:id)
+INSERT INTO item VALUES (:id, :parent, :code);
+"""
 SCRIPTS = {
-    "point read": f"\\set id random(1, {ROWS})\nSELECT balance FROM account WHERE id = :id",
-    "INSERT": f"{_NEXT}\\set parent 1 + :id * 7919 % {ROWS}\n\\set code hash(:id)\n"
-    "INSERT INTO item VALUES (:id, :parent, :code)",
-    "UPDATE": f"\\set id random(1, {ROWS})\nUPDATE account SET balance = balance + 1 WHERE id = :id",
+    "point read": (f"\\set id random(1, {ROWS})\nSELECT balance FROM account WHERE id = :id;\n", 1),
+    "INSERT": (_INSERT, 1),
+    "25 INSERTs": (f"BEGIN;\n{_INSERT * 25}COMMIT;\n", 25),
+    "UPDATE": (f"\\set id random(1, {ROWS})\nUPDATE account SET balance = balance + 1 WHERE id = :id;\n", 1),
 }
+"""The text of each transaction, and the number of rows that it reads or writes."""
 _SETTINGS = {name: str(value) for name, value in CLUSTER_DEFAULTS.items()}
 
 
@@ -94,18 +100,19 @@ def run(transactions: int, rounds: int) -> bool:
     with ExitStack() as stack:
         targets, firsts = _start(stack), count(0, transactions // CLIENTS)
         script = Path(stack.enter_context(tempfile.TemporaryDirectory()), "script")
-        for name, text in SCRIPTS.items():
-            script.write_text(f"{text};\n")
+        for name, (text, row_count) in SCRIPTS.items():
+            script.write_text(text)
+            each = transactions // CLIENTS // row_count
             figures = defaultdict(list)
             for _ in range(rounds):
                 many, one = next(firsts), next(firsts)
                 for label, (nodes, url) in targets.items():
-                    busy_us, _ = _measure(nodes, url, script, CLIENTS, transactions // CLIENTS, many)
-                    figures[label].append((busy_us, *_measure(nodes, url, script, 1, transactions // CLIENTS, one)))
+                    busy_us, _ = _measure(nodes, url, script, CLIENTS, each, many)
+                    figures[label].append((busy_us, *_measure(nodes, url, script, 1, each, one)))
 
-            lowest = {label: list(map(min, zip(*each, strict=True))) for label, each in figures.items()}
-            for label, each in lowest.items():
-                print(f"{name:10} {label:14}", *[f"{figure:7.0f}" for figure in each])
+            lowest = {label: list(map(min, zip(*found, strict=True))) for label, found in figures.items()}
+            for label, found in lowest.items():
+                print(f"{name:10} {label:14}", *[f"{figure:7.0f}" for figure in found])
             ratios = [far / near for far, near in zip(lowest["storage nodes"], lowest["member's files"], strict=True)]
             print(f"{name:10} {'last / middle':14}", *[f"{ratio:7.2f}" for ratio in ratios], flush=True)
     return True
