@@ -575,7 +575,7 @@ class Supervisor:
                 process.is_held, process.is_kept = is_held, cluster.identifier in self._kept
                 self._kill_if_hung(cluster, process, now)
                 times.append(process.kill_at)
-                process.wake(has_caller=cluster.caller_count > 0)
+                self._wake(cluster, process)
             elif (refusal := self.refusal(cluster.identifier)) or not (is_needed or cluster.due_at < math.inf):
                 cluster.answer(refusal)
                 if not cluster.caller_count:
@@ -614,6 +614,13 @@ class Supervisor:
         if (demanded, suspended) != (self.demanded, self.suspended):
             self.demanded, self.suspended = demanded, suspended
             self._hooks.on_demand()
+
+    def _wake(self, cluster: _Cluster, process: _Process) -> None:
+        """Wake a process if it is needed. It gets no limits while it pauses, so those precede its first client."""
+        was_paused = process.is_paused
+        process.wake(has_caller=cluster.caller_count > 0)
+        if was_paused and not process.is_paused and (record := self._store.get(cluster.identifier)) is not None:
+            process.channel.offer(self._hooks.limits(record))
 
     def _kill_if_hung(self, cluster: _Cluster, process: _Process, now: float) -> None:
         if process.kill_if_hung(now):

@@ -13,6 +13,7 @@ from typing import Any
 import psycopg
 import pytest
 
+from deploy.control.fleet.commands import SET_QUOTAS
 from deploy.control.service.cluster_process import LINGER_SECONDS
 from deploy.control.service.clusters import SYSTEM
 from tests.simulation.fleet import faults, outages
@@ -133,6 +134,24 @@ def test_a_paused_listener_is_notified() -> None:
         assert [each.payload for each in connection.notifies(timeout=1.0, stop_after=1)] == ["hello"]
 
     in_session(fleet, OHIO, work)
+
+
+@pytest.mark.slow
+@simulated
+def test_the_first_client_after_a_pause_has_the_present_quota() -> None:
+    fleet = open_fleet()
+    url = fleet.url("shop", EAST)
+    [account] = {each.account for each in fleet.state.clusters.values()}
+
+    for count in (0, 5):
+        until(lambda: are_paused(fleet), 3 * PAUSED_SECONDS)
+        fleet.hosts[0].ask(SET_QUOTAS, (account, {"connections": count}))
+        time.sleep(3.0)
+        if count:
+            query(fleet.offices[EAST], url, READ)
+        else:
+            with pytest.raises(psycopg.OperationalError, match="too many"):
+                query(fleet.offices[EAST], url, READ)
 
 
 @pytest.mark.slow
