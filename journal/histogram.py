@@ -36,6 +36,11 @@ class Histogram:
         self.total += seconds
 
     @property
+    def count(self) -> int:
+        """Return the number of observed values."""
+        return sum(self._counts)
+
+    @property
     def buckets(self) -> list[tuple[str, float]]:
         """Return (upper bound, cumulative count) for each bucket, as Prometheus expects."""
         names = [*map(str, self._bounds), "+Inf"]

@@ -34,6 +34,8 @@ BUILDS_MAX = 2
 """How many storage nodes, of all clusters, may be joining on one host."""
 UNUSED_SECONDS = 6.0
 """How long a leaving gateway must have no client. Its reports are up to half as old."""
+SHORT_TRANSACTION_SECONDS = 0.002
+"""The CPU time per commit below which gateways do harm: the member spends more on their commits than it saves."""
 
 
 @dataclass(frozen=True)
@@ -105,6 +107,12 @@ def sessions_to_shed(node: Node, placement: Placement, load_of: Callable[[Node],
     return Shed(count, target.number) if count > 0 else None
 
 
+def _are_mostly_commits(loads: Collection[NodeLoad]) -> bool:
+    """Check whether nodes run such short write transactions that the member is quicker on its own."""
+    commits_per_second = sum(load.commits_per_second for load in loads)
+    return sum(load.cores for load in loads) < SHORT_TRANSACTION_SECONDS * commits_per_second
+
+
 def _reads_ranges(node: Node) -> bool:
     return node.slot.role == "gateway" and not node.is_secondary
 
@@ -149,8 +157,9 @@ class Scaler:
 
         # Only CPU time counts, and not the wait for a core, which further processes would prolong. A node without
         # active clients can use much of it too, with the commits of others.
-        is_busy = used > BUSY_SHARES[1] and clients > len(loads)
-        is_calm = used < BUSY_SHARES[0] or clients <= len(self._nodes("full"))
+        is_futile = is_full and _are_mostly_commits(loads)
+        is_busy = used > BUSY_SHARES[1] and clients > len(loads) and not is_futile
+        is_calm = used < BUSY_SHARES[0] or clients <= len(self._nodes("full")) or is_futile
 
         # The conditions are named after the gateways, so each change of those starts their time over.
         must_grow = self._has_lasted(("busy", *gateways), settings.grow_seconds, holds=is_busy)

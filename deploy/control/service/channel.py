@@ -213,6 +213,7 @@ class NodeLoad(msgspec.Struct, omit_defaults=True):
         has_been_slow: It still counts as slow for either reason, although it may have been idle or quick since.
         cores, cores_max: The share of a core that it has used, and that its CPU quota lets it use. A node of release
             0.2.0 reports neither.
+        commits_per_second: The write transactions of its own sessions.
     """
 
     busy: Annotated[float, msgspec.Meta(ge=0, le=1)] = 0.0
@@ -234,6 +235,7 @@ class NodeLoad(msgspec.Struct, omit_defaults=True):
     has_been_slow: bool = False
     cores: Annotated[float, msgspec.Meta(ge=0, le=1)] = 0.0
     cores_max: Annotated[float, msgspec.Meta(ge=0, le=1)] = 0.0
+    commits_per_second: Annotated[float, msgspec.Meta(ge=0, le=1e9)] = 0.0
 
     @property
     def used(self) -> float:

@@ -21,6 +21,7 @@ class LoadMeter:
         self._batches: dict[int, int] = {}  # by the id() of each connection
         self._measured = _times()
         self._cores_max = 1.0
+        self._commits_count = 0
 
     def is_outdated(self, load: NodeLoad | None) -> bool:
         """Check whether the node's health or its voters have changed since a report. A failover waits for those."""
@@ -48,7 +49,10 @@ class LoadMeter:
             self._cores_max = min(machine.cores(), 1.0)
         load = NodeLoad(busy, is_ready=node.is_ready, cores=cores, cores_max=self._cores_max)
         load.is_stranded = node.is_stranded
-        load.uses_columns = services is not None and services.columns.was_used_within(COLUMNS_SECONDS)
+        if services is not None:
+            load.uses_columns = services.columns.was_used_within(COLUMNS_SECONDS)
+            earlier_count, self._commits_count = self._commits_count, services.committer.commits.count
+            load.commits_per_second = (self._commits_count - earlier_count) / max(elapsed, 1.0)
         if node.listener is not None:
             connections, earlier = node.listener.connections, self._batches
             self._batches = {id(each): each.batches for each in connections}

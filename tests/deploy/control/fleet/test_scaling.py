@@ -34,6 +34,7 @@ class Region:
         self.client_count, self.free_bytes, self.full_bytes_max = 10, 1000 * GIB, math.inf
         self.unwanted, self.silent = set[str](), set[str]()
         self.host_cores, self.cores_max, self.granted_share = 16.0, 1.0, 1.0
+        self.transaction_seconds = math.inf  # of CPU time, for each commit
 
     def nodes(self, role: str) -> list[Node]:
         return [node for node in self.placement.extras if node.slot.role == role]
@@ -44,7 +45,8 @@ class Region:
         if node in self.placement.nodes[1:] or node.state == "leaving":
             busy, clients = 0, clients * (node.state == "leaving")
         cores = busy * self.cores_max * self.granted_share
-        return NodeLoad(busy, clients, node.host not in self.silent, clients, cores=cores, cores_max=self.cores_max)
+        load = NodeLoad(busy, clients, node.host not in self.silent, clients, cores=cores, cores_max=self.cores_max)
+        return replace(load, commits_per_second=cores / self.transaction_seconds)
 
     def run(self, seconds: int = 100, **changes: object) -> tuple[int, int]:
         """Return the numbers of (gateways, storage nodes) after this time."""
@@ -82,6 +84,13 @@ def test_gateways_follow_the_load_and_wait_for_their_sessions() -> None:
     assert region.run(cores=0, staying_count=0) == (0, 0)
     assert region.run(cores=100) == (4, 0)
     assert region.run(client_count=0) == (0, 0)  # the nodes only apply the commits of another region
+
+
+def test_short_writes_stay_at_the_member() -> None:
+    region = Region()
+    assert region.run(cores=100, transaction_seconds=0.0005) == (0, 0)
+    assert region.run(transaction_seconds=0.01) == (4, 0)
+    assert region.run(transaction_seconds=0.001) == (0, 0)
 
 
 @pytest.mark.parametrize(
