@@ -510,13 +510,17 @@ class Consensus(SyncObj):  # type: ignore[misc]  # pysyncobj carries no types
         """Return the lowest match index of all other members, or None if there are none. Leader only."""
         return min(self._SyncObj__raftMatchIndex.values(), default=None)
 
-    def is_caught_up(self, name: str) -> bool:
+    def is_caught_up(self, name: str, *, is_heard: bool = False) -> bool:
         """Check whether a peer recently acknowledged a heartbeat and its log is at most 1,000 entries behind.
 
-        "Recently" means within three heartbeat intervals, 0.2 seconds and a round trip, without pauses. Leader only.
+        "Recently" means within three heartbeat intervals, 0.2 seconds and a round trip. Leader only.
+
+        Args:
+            is_heard: The peer has just sent something, so the end of a pause counts as its acknowledgment.
         """
         round_trip = self.timing.extension / ROUND_TRIPS
-        silence = self._clock.monotonic() - max(self._peers.acknowledged.get(name, _LONG_AGO), self._resumed_at)
+        answered_at = max(self._peers.acknowledged.get(name, _LONG_AGO), self._resumed_at if is_heard else _LONG_AGO)
+        silence = self._clock.monotonic() - answered_at
         is_recent = silence < 3 * self.timing.heartbeat + 0.2 + round_trip
 
         # A match index of 0 is unknown. It would count as close enough while the log is short.

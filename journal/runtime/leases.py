@@ -135,7 +135,7 @@ class ReadLeases:
             return  # A newer request came first, and a return with this number must not end its lease.
 
         # Commits will wait for the holder, so one that lags or is slow would delay the whole cluster.
-        if consensus.is_caught_up(name) and name not in self._slowness.delayed:
+        if consensus.is_caught_up(name, is_heard=True) and name not in self._slowness.delayed:
             self._granted = {each: self._granted[each] for each in consensus.holders}  # drops expired leases
             self._granted[name] = request
             self._recalled.discard(name)

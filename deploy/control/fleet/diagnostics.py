@@ -77,8 +77,10 @@ class Diagnostics:
         nodes = [
             each.identifier
             for each in self._context.store.all()
-            if supervisor.is_running(each.identifier) and (not placements or each.placement in (*placements, SYSTEM))
+            if supervisor.is_running(each.identifier) or supervisor.is_kept(each.identifier)
+            if not placements or each.placement in (*placements, SYSTEM)
         ]
+        await supervisor.resume(nodes[:NODES_MAX])
         for identifier in nodes[:NODES_MAX]:
             data = self._context.store.directory(identifier) / DATA_NAME
             node = collectors.Subject(config.replace(data_directory=str(data)), "", None, 0)

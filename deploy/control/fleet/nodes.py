@@ -236,6 +236,10 @@ class LocalNodes:
             return frozenset(record.placement for record in filter(None, map(self._store.get, identifiers)))
 
         demanded, suspended = placements(self._supervisor.demanded), placements(self._supervisor.suspended)
+
+        # A host of release 0.2.0 would let its nodes exit.
+        if not all(each.started_at for each in self._links.present.values()):
+            demanded |= suspended
         self._links.announce(
             demanded=demanded - {"", SYSTEM},
             suspended=suspended - {"", SYSTEM},

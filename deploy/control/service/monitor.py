@@ -79,6 +79,7 @@ class Monitor(ABC):
         """Return the report of a node on this host. Concurrent calls share one request."""
         if self._supervisor.condition(identifier).is_failing:
             return NodeReport(problem="its node keeps failing")
+        await self._supervisor.resume([identifier])
         if not self._supervisor.is_running(identifier):
             return NodeReport()
         if identifier not in self._fetches:

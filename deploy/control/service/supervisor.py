@@ -23,7 +23,7 @@ import contextlib
 import logging
 import math
 from collections import Counter, deque
-from collections.abc import AsyncIterator, Callable, Container
+from collections.abc import AsyncIterator, Callable, Container, Iterable
 from dataclasses import dataclass, field
 from typing import Protocol
 
@@ -86,6 +86,7 @@ HELD_MEMORY_FACTOR = 1.5
 """Held nodes are started until all processes together use this multiple of `awake_bytes_max`."""
 PEER_SECONDS_MAX = 1.0
 """How long a peer's connection waits for a process. It may arrive before the hold that starts one."""
+RESUME_SECONDS_MAX = 2.0
 LATE_SECONDS = 5.0
 """A process that has sent no heartbeat for this long is reported as not ready."""
 FORWARDERS_MAX = 8
@@ -416,6 +417,23 @@ class Supervisor:
             assert self._clusters[identifier] is cluster
             cluster.caller_count -= 1
             self._changed()
+
+    async def resume(self, identifiers: Iterable[str]) -> bool:
+        """Have those of these nodes run for a few seconds that have paused while their clusters are awake.
+
+        Return whether there were any, when they run or after `RESUME_SECONDS_MAX`. This wakes no cluster that sleeps.
+        """
+
+        async def run(identifier: str) -> None:
+            try:
+                async with asyncio.timeout(RESUME_SECONDS_MAX), self.awake(identifier):
+                    pass  # Its demand lingers.
+            except (SqlError, TimeoutError) as error:
+                logger.info("cluster %s: could not end its pause: %r", identifier, error)
+
+        paused = [each for each in identifiers if self.is_kept(each) and not self.is_running(each)]
+        await asyncio.gather(*map(run, paused))
+        return bool(paused)
 
     async def hand_over(self, identifier: str, client: machine.Socket, message: Client) -> None:
         """Pass a client to a cluster. The caller closes its own copy of the socket. Raise SqlError like `awake`."""

@@ -188,6 +188,19 @@ def test_a_leader_that_fails_during_a_pause_is_replaced(fault: str, seconds_max:
     in_session(fleet, OHIO, work)
 
 
+@pytest.mark.slow
+@simulated
+def test_a_host_that_stops_hands_over_the_leadership_of_a_paused_cluster() -> None:
+    fleet = open_fleet()
+
+    def work(connection: Connection) -> None:
+        until(lambda: are_paused(fleet), PAUSED_SECONDS)
+        fleet.hosts[0].stop()
+        assert round_trips(lambda: connection.execute(WRITE)) < 3.5
+
+    in_session(fleet, OHIO, work)
+
+
 @simulated
 def test_a_sleeping_cluster_wakes_in_a_few_round_trips() -> None:
     fleet = open_fleet(idle_seconds=0.5)
