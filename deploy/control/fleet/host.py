@@ -82,8 +82,6 @@ WAKING_SECONDS = 15.0
 """For this long, a node that wakes does not make its host `starting`, unless the host was that young itself."""
 CONNECT_SECONDS_MAX = 1.0
 """How long it then waits for the remaining hosts, whose members may have more than its own."""
-RESUMING_SECONDS = 1.0
-"""How long the members of a paused cluster take to confirm their leader, and to report that they are ready."""
 JOIN_WARNING_SECONDS = 15.0
 
 
@@ -291,8 +289,7 @@ class FleetHost:
         self._links.announce(is_stopping=True)
 
         # Only members that run can hand over their votes and their leadership.
-        if await self._supervisor.resume(each.identifier for each in self._store.all()):
-            await asyncio.sleep(RESUMING_SECONDS)
+        await self._supervisor.resume([each.identifier for each in self._store.all()])
         await asyncio.gather(self._takeover.wait_for_standbys(), self.audit_replication.spread())
 
     async def close(self) -> None:

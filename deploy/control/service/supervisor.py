@@ -23,7 +23,7 @@ import contextlib
 import logging
 import math
 from collections import Counter, deque
-from collections.abc import AsyncIterator, Callable, Container, Iterable
+from collections.abc import AsyncIterator, Callable, Collection, Container
 from dataclasses import dataclass, field
 from typing import Protocol
 
@@ -87,6 +87,8 @@ HELD_MEMORY_FACTOR = 1.5
 PEER_SECONDS_MAX = 1.0
 """How long a peer's connection waits for a process. It may arrive before the hold that starts one."""
 RESUME_SECONDS_MAX = 2.0
+RESUMING_SECONDS = 1.5
+"""How long the members of a paused cluster take to confirm their leader, and to report that they are ready."""
 LATE_SECONDS = 5.0
 """A process that has sent no heartbeat for this long is reported as not ready."""
 FORWARDERS_MAX = 8
@@ -108,6 +110,7 @@ class _Process(Child):
     is_kept: bool = False
     was_kept: bool = False  # when it was last sent `Sleep`
     is_paused: bool = False
+    resumed_at: float = -math.inf  # when `wake` last ended a pause
     load: NodeLoad | None = None
     routes: Reroute | None = None  # the latest that it has been sent
     key_numbers: Container[int] = ()  # the node numbers that its cancel keys may have
@@ -145,7 +148,7 @@ class _Process(Child):
 
         # A paused node reports rarely. With its old report, `Supervisor.loads` would take it for one that hangs.
         if was_paused and not self.is_paused:
-            self.load = None
+            self.load, self.resumed_at = None, machine.monotonic()
 
 
 @dataclass(eq=False)
@@ -418,10 +421,10 @@ class Supervisor:
             cluster.caller_count -= 1
             self._changed()
 
-    async def resume(self, identifiers: Iterable[str]) -> bool:
+    async def resume(self, identifiers: Collection[str]) -> None:
         """Have those of these nodes run for a few seconds that have paused while their clusters are awake.
 
-        Return whether there were any, when they run or after `RESUME_SECONDS_MAX`. This wakes no cluster that sleeps.
+        Return when all have had `RESUMING_SECONDS` since their last pause. This wakes no cluster that sleeps.
         """
 
         async def run(identifier: str) -> None:
@@ -433,7 +436,11 @@ class Supervisor:
 
         paused = [each for each in identifiers if self.is_kept(each) and not self.is_running(each)]
         await asyncio.gather(*map(run, paused))
-        return bool(paused)
+
+        # Another host may have ended a pause a moment earlier.
+        processes = [self._clusters[each].process for each in identifiers if each in self._clusters]
+        resumed_at = max((each.resumed_at for each in processes if each is not None), default=-math.inf)
+        await asyncio.sleep(max(resumed_at + RESUMING_SECONDS - machine.monotonic(), 0.0))
 
     async def hand_over(self, identifier: str, client: machine.Socket, message: Client) -> None:
         """Pass a client to a cluster. The caller closes its own copy of the socket. Raise SqlError like `awake`."""

@@ -6,6 +6,7 @@ scenarios that guard a shortcut also run with its mutant, and must then fail.
 
 from __future__ import annotations
 
+import json
 import time
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -13,7 +14,7 @@ from typing import Any
 import psycopg
 import pytest
 
-from deploy.control.fleet.commands import SET_QUOTAS
+from deploy.control.fleet.commands import BUNDLE, SET_QUOTAS
 from deploy.control.service.cluster_process import LINGER_SECONDS
 from deploy.control.service.clusters import SYSTEM
 from tests.simulation.fleet import faults, outages
@@ -199,6 +200,16 @@ def test_a_host_that_stops_hands_over_the_leadership_of_a_paused_cluster() -> No
         assert round_trips(lambda: connection.execute(WRITE)) < 3.5
 
     in_session(fleet, OHIO, work)
+
+
+@pytest.mark.slow
+@simulated
+def test_the_support_bundle_has_the_state_of_paused_nodes() -> None:
+    fleet = open_fleet()
+    until(lambda: are_paused(fleet, includes_system=True), PAUSED_SECONDS + 2)
+    for host in fleet.hosts:
+        states = [part.content for part in host.ask(BUNDLE, []) if part.name.endswith("/status.json")]
+        assert [json.loads(each)["ready"] for each in states] == [True, True]
 
 
 @simulated
