@@ -4,8 +4,9 @@
     python -m loadtest.idle wake --baseline 326d8b6d     the first statements of a sleeping cluster
     python -m loadtest.idle many --clusters 200          idle clusters with open connections, and the loss of a region
 
-Each run starts a fleet with one host in each of three regions on this machine, `ROUND_TRIP_MS` apart, and prints one
-JSON object for each build. CPU time is in percent of one core, and includes the simulation of the delay.
+Segments are counted for the whole network namespace, so run it in one of its own. Each run starts a fleet with one host
+in each of three regions on this machine, `ROUND_TRIP_MS` apart, and prints one JSON object for each build. CPU time is
+in percent of one core, and includes the simulation of the delay.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ import json
 import os
 import signal
 import statistics
+import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
@@ -144,11 +146,13 @@ def measure_many(tree: Path, cluster_count: int) -> Figures:
             connections += [stack.enter_context(fleet.open(each)) for each in fleet.create_pairs(missing_count, side=1)]
         cpu_percent, rate = fleet.idle_figures()
         cluster_mib = (fleet.memory_bytes() - empty_bytes) / cluster_count / (1 << 20)
-        slept_count = fleet.sleep_count()
+        figures = {"cpu_percent": cpu_percent, "segments_per_second": rate, "memory_per_cluster_mib": cluster_mib}
+        figures["nodes_that_have_slept"] = fleet.sleep_count()
+        print(f"before the loss of a region: {figures}", file=sys.stderr, flush=True)
 
         def commit(connection: Connection) -> int:
             for failures_count in range(100):
-                with contextlib.suppress(psycopg.errors.CannotConnectNow):
+                with contextlib.suppress(psycopg.errors.CannotConnectNow, psycopg.errors.StatementCompletionUnknown):
                     connection.execute(WRITE)
                     return failures_count
             raise TimeoutError("a cluster does not commit")
@@ -158,14 +162,7 @@ def measure_many(tree: Path, cluster_count: int) -> Figures:
         with ThreadPoolExecutor(cluster_count) as pool:
             failures_count = sum(pool.map(commit, connections))
         seconds = time.perf_counter() - began
-    return {
-        "nodes_that_have_slept": slept_count,
-        "cpu_percent": cpu_percent,
-        "segments_per_second": rate,
-        "memory_per_cluster_mib": cluster_mib,
-        "all_committed_seconds": seconds,
-        "refused_statements": failures_count,
-    }
+    return figures | {"all_committed_seconds": seconds, "failed_statements": failures_count}
 
 
 def main() -> None:

@@ -437,7 +437,7 @@ class Supervisor:
         paused = [each for each in identifiers if self.is_kept(each) and not self.is_running(each)]
         await asyncio.gather(*map(run, paused))
 
-        # Another host may have ended a pause a moment earlier.
+        # Another host may have just ended a pause.
         processes = [self._clusters[each].process for each in identifiers if each in self._clusters]
         resumed_at = max((each.resumed_at for each in processes if each is not None), default=-math.inf)
         await asyncio.sleep(max(resumed_at + RESUMING_SECONDS - machine.monotonic(), 0.0))
