@@ -13,6 +13,7 @@ from frontend.transaction import lock_requests
 if __name__ == "__main__":
     for module in (retry, cluster_table, lock_requests, table):
         vars(module)["LOCKS_MAX"] = 500
+    vars(table)["SPILLED_PER_STEP"] = 100
     usual = member.replica_settings
     vars(member)["replica_settings"] = lambda *arguments: replace(usual(*arguments), bulk_keys_max=1000)
     runpy.run_module("tests.long_timeouts", run_name="__main__")

@@ -5,9 +5,9 @@
                                  └─ queues  transactions that wait for it, in order of arrival
 
 These locks only keep transactions from failing with conflicts; correctness never depends on them.
-The journal adjudicates every transaction at COMMIT regardless. Locks are kept in memory and are lost when the node
-stops. `LockTable` is the one interface that sessions use, and all that a single process needs. A node with peers has
-the subclass in `frontend.locks.cluster_table`.
+The journal adjudicates every transaction at COMMIT regardless. Locks are lost when the node stops. `LockTable` is the
+one interface that sessions use, and all that a single process needs. A node with peers has the subclass in
+`frontend.locks.cluster_table`. A large transaction keeps most of its row locks on disk (`frontend.locks.spilled`).
 
 **Strengths** 1 to 4 are PostgreSQL's four row lock modes. Two locks conflict if their strengths add up to 5 or more. A
 holder's strength is derived from its writes and row locks, so there is no second record to keep consistent.
@@ -37,8 +37,10 @@ from typing import Protocol
 
 from frontend.errors import SqlError
 from frontend.locks.modes import ACCESS_EXCLUSIVE, CONFLICTS, ROW_EXCLUSIVE
+from frontend.locks.spilled import HeldLocks, SpilledLocks
 from journal.event import LockStrength, WriteKind
 from storage.encoding.keys import TEMPORARY_KEYS
+from storage.local.write_spill import Overflow
 
 LOOK, KEY_SHARE, SHARE, NO_KEY_UPDATE, UPDATE = range(5)
 """Lock strengths.
@@ -87,11 +89,17 @@ STRENGTH_OF_LOCK: dict[int, int] = {
 LOCKS_MAX = 50_000
 """The number of writes after which a transaction's bulk inserts stop locking their keys.
 
-A concurrent insert of an unlocked key is detected at COMMIT instead.
+A concurrent insert of an unlocked key is detected at COMMIT instead. This is also the number of its newest locks that a
+transaction always keeps in memory.
 """
+
+SPILLED_PER_STEP = 2000
+"""The number of locks that go to disk together, which takes a few milliseconds."""
 
 LockKey = bytes | int
 """The target of a lock: a storage key, a relation OID, or the number of an advisory lock."""
+
+LockedKeys = list[LockKey] | SpilledLocks
 
 
 @dataclass(slots=True)
@@ -116,7 +124,7 @@ class RemoteRequests:
 class LockOwner(Protocol):
     """The parts of a transaction, or of a session's advisory locks, that the lock table uses."""
 
-    locked_keys: list[LockKey]
+    locked_keys: LockedKeys
     """The keys that the transaction has locked, in order of acquisition. May contain duplicates.
 
     A lock in `table_modes` is listed as ~(OID * 16 + mode), so that ROLLBACK TO releases exactly the later modes.
@@ -211,6 +219,7 @@ class LockTable:
             that reads `held` and `shares` must also call `take` or `probe`.
         round_trip_seconds: How long another region has last taken to answer, or 0.
         held: The exclusive holder of each key.
+        spilled: The `locked_keys` of each transaction that has locks on disk. `held` finds those too.
         shares: The shared holders of each key, with their strengths.
         table_modes: The other locks on each relation, as an ordered set of (holder, mode).
         queues: The waiters for each key: first the upgrades and then the others, both in order of arrival.
@@ -225,11 +234,12 @@ class LockTable:
 
     __slots__ = (
         "ask_node", "deadlocks", "distant_round_trips_count", "ended", "held", "is_partial", "moves", "queues",
-        "round_trip_seconds", "round_trips_count", "shares", "table_modes", "waits_count",
+        "round_trip_seconds", "round_trips_count", "shares", "spilled", "table_modes", "waits_count",
     )  # fmt: skip
 
     def __init__(self) -> None:
         self.held: dict[LockKey, LockOwner] = {}
+        self.spilled: dict[LockOwner, SpilledLocks] = {}
         self.shares: dict[LockKey, dict[LockOwner, int]] = {}
         self.table_modes: dict[LockKey, dict[tuple[LockOwner, int], None]] = {}
         self.queues: dict[LockKey, deque[Waiter]] = {}
@@ -334,7 +344,8 @@ class LockTable:
 
     def require_new_keys(self, keys: list[bytes], transaction: LockOwner) -> None:
         """Lock a batch of new keys. Beyond `LOCKS_MAX` writes, only check that no other transaction has locked them."""
-        if not all(table.keys().isdisjoint(keys) for table in (self.held, self.shares, self.queues)):
+        is_free = all(table.keys().isdisjoint(keys) for table in (self.held, self.shares, self.queues))
+        if not is_free or (self.spilled and any(map(self.held.__contains__, keys))):
             for key in keys:
                 if not LockTable.take(self, key, transaction, UPDATE):
                     raise LockConflict(key, UPDATE)
@@ -423,6 +434,23 @@ class LockTable:
                 return  # List the key only once: ROLLBACK TO must not release a shared lock taken before its savepoint.
         transaction.locked_keys.append(key)
 
+    def spill(self, transaction: LockOwner, overflow: Overflow) -> None:
+        """Move some of the transaction's oldest row locks to disk, if it has well over `LOCKS_MAX`. Raises OSError."""
+        locks = transaction.locked_keys
+        if len(locks if isinstance(locks, list) else locks.recent) < LOCKS_MAX + SPILLED_PER_STEP:
+            return
+        if isinstance(locks, list):
+            locks = transaction.locked_keys = self.spilled[transaction] = SpilledLocks(locks, overflow.new_keys())
+            self.held = HeldLocks(self.held, self.spilled)
+
+        # A key with a shared lock too is listed once for each lock, and `release` needs both entries.
+        held, shares, oldest = self.held, self.shares, locks.recent[:SPILLED_PER_STEP]
+        is_spilled = [
+            type(key) is bytes and dict.get(held, key) is transaction and transaction not in shares.get(key, ())
+            for key in oldest
+        ]
+        deque(map(held.pop, locks.spill(is_spilled)), 0)
+
     # ── waiting ────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def wait(self, busy: LockConflict, transaction: LockOwner, wake: Callable[[], object]) -> Waiter:
@@ -496,7 +524,7 @@ class LockTable:
 
         Each queue is traversed only once for each strength; otherwise long queues would take quadratic time.
         """
-        if not self.table_modes and self.queues.keys().isdisjoint(start.locked_keys):
+        if not (self.table_modes or self.spilled) and self.queues.keys().isdisjoint(start.locked_keys):
             return False  # No transaction waits for `start`, which is last in the only queue that it is in.
         seen = {id(start)}
         todo = [start]
@@ -521,9 +549,8 @@ class LockTable:
     def release(self, transaction: LockOwner, start: int = 0) -> None:
         """Release the transaction's locks, except for the first `start`, and grant them to waiters. Hot path."""
         keys = transaction.locked_keys
-        if start:
-            keys = keys[start:]
-            del transaction.locked_keys[start:]
+        if start or self.spilled:
+            keys = self._remove_listed(transaction, start)
         else:
             transaction.locked_keys = []
         held, shares = self.held, self.shares
@@ -537,6 +564,24 @@ class LockTable:
         if self.queues:
             for key in filter(self.queues.__contains__, keys):
                 self._advance(key)
+
+    def _remove_listed(self, transaction: LockOwner, start: int) -> list[LockKey]:
+        """Shorten `locked_keys` to `start`, and return the removed keys that are in memory or that have waiters."""
+        locks = transaction.locked_keys
+        removed = locks[start:]
+        if isinstance(locks, list):
+            del locks[start:]
+            return removed
+
+        awaited = [*filter(locks.is_on_disk, self.queues)] if start < locks.recent_start else []
+        locks.truncate(start)
+        released = [key for key in awaited if not locks.is_on_disk(key)]
+        if not start:
+            transaction.locked_keys = []
+            self.spilled.pop(transaction).close()
+            if not self.spilled:
+                self.held = dict(self.held.items())
+        return removed + released
 
     def _release_mode(self, listed: int, transaction: LockOwner) -> int:
         """Remove the lock that `locked_keys` lists under this number from `table_modes`, and return its OID."""
@@ -556,6 +601,7 @@ class LockTable:
     def release_advisory(self, key: int, owner: LockOwner, mode: int) -> None:
         """Release one advisory lock."""
         listed = ~(key * 16 + mode)
+        assert isinstance(owner.locked_keys, list)
         if owner.locked_keys[-1] == listed:  # Many locks are released in reverse order, which needs no search.
             owner.locked_keys.pop()
         else:
@@ -572,7 +618,7 @@ class LockTable:
         """
         # Go through the shorter of the two, because a transaction with many locks may roll back once for each.
         keys = transaction.locked_keys
-        if len(keys) < len(self.queues) and self.queues.keys().isdisjoint(keys):
+        if isinstance(keys, list) and len(keys) < len(self.queues) and self.queues.keys().isdisjoint(keys):
             return
         for key in [key for key in self.queues if self.held.get(key) is transaction]:
             self._advance(key)

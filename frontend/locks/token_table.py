@@ -33,6 +33,7 @@ from frontend.locks.table import (
     STRENGTH_MASK,
     WRITTEN,
     LockConflict,
+    LockedKeys,
     LockKey,
     LockOwner,
     LockTable,
@@ -83,7 +84,7 @@ class RemoteOwner:
 
     def __init__(self, process_id: int) -> None:
         self.process_id = process_id
-        self.locked_keys: list[LockKey] = []
+        self.locked_keys: LockedKeys = []
         self.waiter: Waiter | None = None
         self.remote_requests: RemoteRequests | None = None
 
@@ -300,10 +301,12 @@ class TokenTable(LockTable):
     def unlocked_spans(self, low: bytes, high: bytes) -> Iterator[Span]:
         """Yield the parts of a span in which no lock is held or wanted here. Indexes with many are left out whole."""
         busy = self._busy_keys(low, high)
-        if len(busy) <= SEARCHED_MAX:
+        prefixes = {each for locks in self.spilled.values() for each in locks.prefixes}
+        prefixes = {each for each in prefixes if each < high and low < successor(each)}
+        if len(busy) <= SEARCHED_MAX and not prefixes:
             yield from spans_between(low, high, sorted(busy))
             return
-        for prefix in sorted({key[:PREFIX_LENGTH] for key in busy}):
+        for prefix in sorted(prefixes.union([key[:PREFIX_LENGTH] for key in busy])):
             if low < prefix:
                 yield low, prefix
             low = max(low, successor(prefix))
@@ -320,7 +323,7 @@ class TokenTable(LockTable):
         return [token_key(key) for key in keys if not self.blockers(key, NO_OWNER, KEY_SHARE)]
 
     def _busy_keys(self, low: bytes, high: bytes) -> set[bytes]:
-        """Return the token keys in a span that a session of this node has locked, or is about to."""
+        """Return the token keys in a span that a session of this node has locked in memory, or is about to lock."""
         keys = chain(self.held, self.shares, self.table_modes, self.queues, [ask.key for ask in self._asks.values()])
         if high <= INTEGER_KEYS:
             return {key for key in keys if isinstance(key, bytes) and low <= key < high}
@@ -434,7 +437,7 @@ class TokenTable(LockTable):
 
     def _answer(self, peer: Peer, ask: Ask, given: Sequence[Request], *, is_refused: bool = False) -> None:
         """Send the tokens for the `given` requests, with which no lock of this node conflicts."""
-        is_searchable = len(self.held) + len(self.shares) + len(self.table_modes) <= SEARCHED_MAX
+        is_searchable = not self.spilled and len(self.held) + len(self.shares) + len(self.table_modes) <= SEARCHED_MAX
         if is_searchable:
             spans = list(self._spans_around(given, is_bulk=len(ask.others) >= REQUESTS_MAX - 1))
         else:

@@ -150,9 +150,18 @@ class ForkBaseline:
         if transaction is None or not transaction.takes_locks:
             return []
         locks, writes = transaction.buffer.locks, in_memory(transaction.buffer.writes)
+        listed = transaction.locked_keys
+        earlier = listed[: self._locked_count + 1]
+        if not isinstance(listed, list):
+            touched = [
+                *_changed(self._locks, locks),
+                *[key for key in writes if writes[key] is not self._writes.get(key)],
+            ]
+            earlier += filter(listed.is_on_disk, touched)
+
         changed = [
             (key, strength_of(transaction, key))
-            for key in transaction.locked_keys[: self._locked_count + 1]
+            for key in earlier
             if isinstance(key, bytes)
             and (locks.get(key) != self._locks.get(key) or writes.get(key) is not self._writes.get(key))
         ]

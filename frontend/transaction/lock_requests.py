@@ -6,12 +6,13 @@ These functions keep the transaction's conflict checks consistent with the locks
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from itertools import islice
 from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError
 from frontend.locks import table as locking
 from frontend.locks.modes import ACCESS_EXCLUSIVE
-from frontend.locks.table import LOCKS_MAX, STRENGTH_OF_KIND, STRENGTH_OF_LOCK, LockConflict, LockKey
+from frontend.locks.table import LOCKS_MAX, STRENGTH_OF_KIND, STRENGTH_OF_LOCK, LockConflict, LockKey, LockTable
 from frontend.transaction.schema_checks import SchemaChecks
 from frontend.transaction.write_buffer import Write
 from journal.event import FIRST_TABLE, RELATION_BYTES, LockStrength
@@ -115,7 +116,10 @@ def has_locked_outdated_row(transaction: Transaction, start: int, snapshot: int)
 
 
 def checks_for_locks(transaction: Transaction, start: int) -> dict[bytes, int]:
-    """Return a LockStrength for each row lock after the first `start`, which conflicts with all that the lock does."""
+    """Return a LockStrength for each row lock after the first `start`, which conflicts with all that the lock does.
+
+    Spilled locks are left out.
+    """
     table = transaction.lock_manager
     assert table is not None
     checks: dict[bytes, int] = {}
@@ -161,6 +165,12 @@ def release_entries_of(transaction: Transaction, row_key: LockKey, keys: Iterabl
         release_unneeded(transaction, [key for key in entries if transaction.store.get(key, NEWEST) == suffix])
 
 
+def _first_spilled_lock(table: LockTable, writes: Iterable[bytes]) -> list[bytes]:
+    """Return the first of the written keys on which an open transaction has a spilled lock, if there is one."""
+    holders = [locks for owner, locks in table.spilled.items() if owner not in table.ended]
+    return [*islice((key for locks in holders for key in filter(locks.is_on_disk, writes)), 1)]
+
+
 def lock_for_commit(transaction: Transaction) -> None:
     """Acquire row locks for an optimistic transaction that is about to be proposed.
 
@@ -176,7 +186,7 @@ def lock_for_commit(transaction: Transaction) -> None:
     strengths, buffer = STRENGTH_OF_KIND, transaction.buffer
     writes: Iterable[tuple[LockKey, Write]] = buffer.writes.items()
     if len(buffer.writes) > LOCKS_MAX:  # Scanning the lock table is cheaper than scanning the writes.
-        others = {*lock_manager.held, *lock_manager.shares}
+        others = {*lock_manager.held, *lock_manager.shares, *_first_spilled_lock(lock_manager, buffer.writes)}
         writes = [(key, buffer.writes[key]) for key in others if isinstance(key, bytes) and key in buffer.writes]
     wanted = [(key, strengths[kind]) for key, (_, kind) in writes if strengths[kind]]
     wanted += [(key, STRENGTH_OF_LOCK[strength]) for key, strength in buffer.locks.items()]

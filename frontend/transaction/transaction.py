@@ -22,7 +22,7 @@ from frontend.locks.table import (
     STRENGTH_OF_KIND,
     STRENGTH_OF_LOCK,
     LockConflict,
-    LockKey,
+    LockedKeys,
     LockTable,
     RemoteRequests,
     Waiter,
@@ -122,7 +122,7 @@ class Transaction(Reader):
         self.lock_manager = lock_manager
         self.takes_locks = is_read_committed and lock_manager is not None
         self.remote_requests: RemoteRequests | None = None
-        self.locked_keys: list[LockKey] = []
+        self.locked_keys: LockedKeys = []
         self.waiter: Waiter | None = None
         self.relied_on: dict[bytes, int] | None = None
         self.results_sent = self.stays_in_node = self.proposed = False
@@ -317,21 +317,32 @@ class Transaction(Reader):
         """
         if self.read_only and key < TEMPORARY_KEYS:
             raise SqlError("25006", "cannot execute a data-modifying statement in a read-only transaction")
-        if self.takes_locks and not is_private and key < TEMPORARY_KEYS and (strength := STRENGTH_OF_KIND[kind]):
+        if self.takes_locks and not is_private and key < TEMPORARY_KEYS and STRENGTH_OF_KIND[kind]:
             lock_manager = self.lock_manager
             assert lock_manager is not None
             if key in lock_manager.shares or lock_manager.is_partial:
                 lock_manager.require_for_write(key, self, kind)
-            elif (holder := lock_manager.held.get(key)) is not self:
-                if holder is not None:
-                    raise LockConflict(key, strength)
+            elif key not in lock_manager.held:
                 # Record the key first: if the statement is offloaded between these lines, an unrecorded lock would
                 # leak.
                 self.locked_keys.append(key)
                 lock_manager.held[key] = self
+            elif lock_manager.held[key] is not self:
+                raise LockConflict(key, STRENGTH_OF_KIND[kind])
         size = len(key) + len(value)
         self.meter.written += size if size > ACCESS_BYTES_MIN else ACCESS_BYTES_MIN
-        self.buffer.put(key, value, kind, size)
+        if self.buffer.put(key, value, kind, size) is not None:
+            self._bound_locks()
+
+    def _bound_locks(self) -> None:
+        """Keep the locks of a transaction that spills its writes from filling the memory. Raises as `put` does."""
+        lock_manager, overflow = self.lock_manager, self.buffer.overflow
+        if lock_manager is None or overflow is None or not overflow.is_open:
+            return
+        if self.remote_requests is not None and len(self.remote_requests.pending) >= locking.LOCKS_MAX:
+            lock_manager.confirm(self)
+        with disk_errors():
+            lock_manager.spill(self, overflow)
 
     def put_new(self, entries: dict[bytes, Write], *, is_private: bool = False) -> None:
         """Buffer a batch of writes to keys that this transaction has not written yet (COPY, long INSERTs).

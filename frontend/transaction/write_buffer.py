@@ -145,12 +145,15 @@ class WriteBuffer:
 
     # ── writing ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def put(self, key: bytes, value: bytes, kind: int, size: int) -> None:
-        """Add a write of `size` bytes. Raise 54000 if the transaction size limit is exceeded."""
+    def put(self, key: bytes, value: bytes, kind: int, size: int) -> SpilledWrites | None:
+        """Add a write of `size` bytes. Raise 54000 if the transaction size limit is exceeded.
+
+        Returns:
+            The spilled writes, at least once for each group of new keys that goes to disk. Otherwise None.
+        """
         self.bytes += size
         if self.bytes > self.bytes_max:
-            self._put_large(key, value, kind)
-            return
+            return self._put_large(key, value, kind)
         if self.views:
             self._keep((key,))
         before = self.writes.get(key)
@@ -160,14 +163,15 @@ class WriteBuffer:
             if self._ordered is not None:
                 self._unsorted.append(key)
             self.writes[key] = (value, kind)
-            return
+            return None
         kind = _COMPOSED.get((before[1], kind), kind)
         if kind != NOTHING:
             self.writes[key] = (value, kind)
-            return
+            return None
         self._keep_check(key, before[1])
         del self.writes[key]
         self._note_removed(key)
+        return None
 
     def _keep_check(self, key: bytes, kind: int) -> None:
         """Turn the conflict check of a write that is about to leave the buffer into a row lock."""
@@ -281,7 +285,7 @@ class WriteBuffer:
                 overflow.start_spilling(self)
         return True
 
-    def _put_large(self, key: bytes, value: bytes, kind: int) -> None:
+    def _put_large(self, key: bytes, value: bytes, kind: int) -> SpilledWrites | None:
         """Finish a `put` for a transaction that exceeds `bytes_max`, whose writes may be on disk."""
         # Most writes of a large statement have new keys, and come after spilling has begun.
         writes, undo, overflow = self.writes, self.undo, self.overflow
@@ -289,14 +293,13 @@ class WriteBuffer:
         if is_allowed and type(writes) is SpilledWrites and writes.try_add(key, value, kind):
             if undo is not None:
                 self._note_spilled(undo, range(writes.next_number - 1, writes.next_number))
-            return
+            return None
 
         is_spilled = self._is_spilled()
         writes = self.writes
         before = writes.get(key)
         if before is None and is_spilled:
-            self._add_spilled({key: (value, kind)})
-            return
+            return self._add_spilled({key: (value, kind)})
         if undo is not None:
             undo.append((0, key, before))
             if is_spilled and before is not None:
@@ -317,6 +320,7 @@ class WriteBuffer:
             self._note_removed(key)
         elif self._ordered is not None and not was_there:
             self._unsorted.append(key)
+        return None
 
     def _keep_replaced(self, before: Write) -> None:
         """Account for the memory of a replaced write that is kept for ROLLBACK TO. Raise 54000 above the limit."""
@@ -330,7 +334,7 @@ class WriteBuffer:
                 hint="Commit first, then modify the rows in the first statement of a new transaction.",
             )
 
-    def _add_spilled(self, entries: dict[bytes, Write]) -> None:
+    def _add_spilled(self, entries: dict[bytes, Write]) -> SpilledWrites:
         writes, undo = self.writes, self.undo
         assert type(writes) is SpilledWrites
         try:
@@ -339,6 +343,7 @@ class WriteBuffer:
             raise disk_error(error) from error
         if undo is not None:
             self._note_spilled(undo, numbers)
+        return writes
 
     def _note_spilled(self, undo: list[tuple[int, bytes, Any]], numbers: range) -> None:
         """Record the sequence numbers of new spilled keys for a rollback, in the last entry if they continue it."""

@@ -45,7 +45,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import Counter, deque
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping, Sequence
-from itertools import accumulate, chain
+from itertools import accumulate, chain, islice
 from typing import NamedTuple, Protocol
 
 from journal.adjudication.conflict_keys import (
@@ -85,6 +85,7 @@ LOCK_OF_STRENGTH = {
     EXCLUSIVE: int(LockStrength.EXCLUSIVE),
 }
 _RECALL_US_MIN = 1_000_000
+_CHECKED_KEYS = 10_000
 _UNLIMITED = 1 << 62
 _WRITE_KINDS = frozenset(range(WriteKind.PIECE))
 """The kinds that a proposal's own writes may have. Chunks and DERIVE steps occur only in fragments (`_PART_KINDS`)."""
@@ -375,8 +376,11 @@ class Adjudicator:
         if not rare and len(writes) + len(locks) > FEW_KEYS:
             writes, locks = self._touched_among(writes, snapshot), self._touched_among(locks, snapshot)
 
-        # The check uses only keys and kinds.
-        touches = [(key, b"", kind) for key, (_, kind) in writes.items()]
+        # The check uses only keys and kinds. Spilled writes do not fit in memory together.
+        pairs = iter(writes.items())
+        while len(touches := [(key, b"", kind) for key, (_, kind) in islice(pairs, _CHECKED_KEYS)]) == _CHECKED_KEYS:
+            if (conflict := self._conflict_by_key(touches, (), snapshot, rare)) is not None:
+                return conflict
         conflict = self._conflict_by_key(touches, locks.items(), snapshot, rare)
         return self._conflict_by_read((), ranges, snapshot) if conflict is None and ranges else conflict
 

@@ -24,7 +24,6 @@ import heapq
 import os
 import shutil
 import struct
-import weakref
 from array import array
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, KeysView, Mapping, MutableMapping
@@ -33,18 +32,18 @@ from itertools import count, filterfalse
 from operator import itemgetter
 from pathlib import Path
 from tempfile import TemporaryFile
-from threading import Thread
 from typing import IO, Any, Protocol
 from weakref import WeakValueDictionary
 
 import msgspec
-from rocksdict import Cache, DBCompressionType, Options, Rdict, WriteBatch, WriteOptions
+from rocksdict import WriteBatch
 
 from storage import steps
 from storage.disk_room import require_free
-from storage.encoding.table_files import table_options
 from storage.encoding.versions import iterator_below
-from storage.fork_pin import ITERATOR_OWNERS, ForkPin
+from storage.fork_pin import ITERATOR_OWNERS
+from storage.local.key_spill import SpilledKeys
+from storage.local.spill_database import SpillDatabase
 from storage.mvcc.scans import BYTES_PER_BATCH_ROW, MergedScan, pairs_from
 from storage.store import Scan
 
@@ -69,11 +68,9 @@ _IN_LOG = 0x80
 LOGGED_BYTES_MIN = 512
 GROUP_KEYS = 128
 _BUFFER_BYTES_MIN, _BUFFER_BYTES_MAX = 2 << 20, 32 << 20  # of each memtable, and of the block cache
-_BLOCK_BYTES = 4 << 10
 _CHECK_BYTES = 256 << 10  # spilled between two checks of the free disk space
 _BYTES_PER_WRITE = 256  # of `memory_bytes_max`, for each write that may stay in memory
 _WRITE_BYTES_MIN = 8  # a key prefix and a smallint
-_NEVER = 1 << 30
 
 _Record = tuple[bytes, bytes]
 """(key, `_HEAD` followed by a value or its `_LOCATION`)"""
@@ -109,7 +106,7 @@ class Overflow:
         self._directory = directory
         self._numbers = count(1)
         self._process = os.getpid()
-        self._spilled: WeakValueDictionary[int, SpilledWrites] = WeakValueDictionary()
+        self._spilled: WeakValueDictionary[int, SpillDatabase] = WeakValueDictionary()
         shutil.rmtree(directory, ignore_errors=True)
 
     @property
@@ -141,16 +138,25 @@ class Overflow:
 
     def start_spilling(self, buffer: Spilling) -> None:
         """Make a transaction's write buffer spill new keys to disk. Raises OSError."""
+        memory = in_memory(buffer.writes)
+        buffer_bytes = min(max(self.memory_bytes_max // 4, _BUFFER_BYTES_MIN), _BUFFER_BYTES_MAX)
+        buffer.writes = self._open(lambda path: SpilledWrites(path, memory, buffer_bytes))
+        buffer.bytes_max = 0  # makes every further write take the over-limit path
+
+    def new_keys(self) -> SpilledKeys:
+        """Create an empty map on disk for a transaction's row locks. Raises OSError."""
+        return self._open(lambda path: SpilledKeys(path, _BUFFER_BYTES_MIN))
+
+    def _open[Database: SpillDatabase](self, create: Callable[[Path], Database]) -> Database:
         number = next(self._numbers)
         path = self._directory / str(number)
         path.mkdir(parents=True)
-        buffer_bytes = min(max(self.memory_bytes_max // 4, _BUFFER_BYTES_MIN), _BUFFER_BYTES_MAX)
-        spilled = buffer.writes = self._spilled[number] = SpilledWrites(path, in_memory(buffer.writes), buffer_bytes)
-        spilled.require_room = self.require_room
-        buffer.bytes_max = 0  # makes every further write take the over-limit path
+        database = self._spilled[number] = create(path)
+        database.require_room = self.require_room
+        return database
 
     def prepare_fork(self) -> list[object]:
-        """Return the spilled write buffers, and the pins of their state, for a forked worker to keep alive.
+        """Return the spilled writes and locks, and the pins of their state, for a forked worker to keep alive.
 
         Call it immediately before the fork. The worker may read other transactions' writes, and must never free them:
         RocksDB would wait for its threads.
@@ -166,42 +172,24 @@ class Spilling(Protocol):
     bytes_max: int
 
 
-class SpilledWrites(MutableMapping[bytes, Write]):
+class SpilledWrites(SpillDatabase, MutableMapping[bytes, Write]):
     """A large transaction's write buffer: its first writes in memory, later keys in a private RocksDB database.
 
     Attributes:
         memory: The writes made before spilling began. In a forked worker, also all later changes.
         next_number: Sequence number of the next key that goes to disk.
         replaced_bytes: Size of the overwritten values that are retained for a possible rollback.
-        require_room: Raises OSError if the disk is too full for more keys.
     """
 
     def __init__(self, path: Path, memory: dict[bytes, Write], buffer_bytes: int = _BUFFER_BYTES_MAX) -> None:
-        options = Options(raw_mode=True)
-        options.create_if_missing(True)
-        options.set_write_buffer_size(buffer_bytes)
-        options.set_max_write_buffer_number(4)
-        options.set_memtable_prefix_bloom_ratio(0.02)  # most lookups are for new keys
-        options.set_memtable_whole_key_filtering(True)
-        options.set_max_open_files(-1)
-        options.set_compression_type(DBCompressionType.lz4())
-        # The default cache has locks, which a compaction could hold during a fork.
-        blocks = Cache.new_hyper_clock_cache(buffer_bytes, _BLOCK_BYTES)
-        options.set_block_based_table_factory(table_options(blocks, _BLOCK_BYTES))
-        # Never stall writes for compaction. Reads tolerate the additional files.
-        options.set_level_zero_slowdown_writes_trigger(_NEVER)
-        options.set_level_zero_stop_writes_trigger(_NEVER)
-        self._database: Any = Rdict(str(path), options)
-        unlogged: Any = WriteOptions()
-        unlogged.disable_wal = True
-        self._database.set_write_options(unlogged)
-        self._log = TemporaryFile(dir=path, buffering=0)  # noqa: SIM115 - `_close` closes it
+        super().__init__(path, buffer_bytes)
+        self._log = TemporaryFile(dir=path, buffering=0)  # noqa: SIM115 - it is closed with the database
+        self._files.append(self._log)
         self._log_bytes = 0
         self._groups = array("Q")  # the offset and the length in the log of each complete group
         self._is_changed = False  # whether a key on disk has been replaced or removed, which its group does not show
         self.memory = memory
         self.replaced_bytes = 0
-        self.require_room: Callable[[], None] = lambda: None
         self._unchecked_bytes = 0
         self._count = 0  # number of keys on disk
         self._value_bytes_max = LOGGED_BYTES_MIN  # of the longest value that was written to disk
@@ -211,8 +199,6 @@ class SpilledWrites(MutableMapping[bytes, Write]):
         self._last: dict[bytes, bytes] = {}  # the greatest key on disk, by table or index prefix
         self._is_worker = False
         self._write(self._batch({_END: b""}))
-        self._finalizer = weakref.finalize(self, _remove, self._database, self._log, path, os.getpid())
-        self._finalizer.atexit = False  # the next startup deletes leftover files
 
     # ── mapping interface ──────────────────────────────────────────────────────────────────────────────────────────
 
@@ -476,10 +462,7 @@ class SpilledWrites(MutableMapping[bytes, Write]):
         return batch
 
     def _write(self, batch: Any) -> None:
-        try:
-            self._database.write(batch)
-        except Exception as error:  # rocksdict raises plain Exception for all errors
-            raise OSError(str(error)) from error
+        super()._write(batch)
         self._pending = {}
 
     def _pending_between(self, low: bytes, high: bytes) -> list[tuple[bytes, bytes]]:
@@ -500,24 +483,11 @@ class SpilledWrites(MutableMapping[bytes, Write]):
         on_disk = _Range(self, pending, low, high or _AFTER_KEYS, number, written, reverse=reverse)
         return MergedScan(stored, on_disk, reverse=reverse)
 
-    # ── forked workers and cleanup ─────────────────────────────────────────────────────────────────────────────────
-
-    def prepare_fork(self) -> ForkPin:
-        """Pin the current RocksDB state. Call it immediately before a fork."""
-        return ForkPin(self._database)
+    # ── forked workers ─────────────────────────────────────────────────────────────────────────────────────────────
 
     def become_worker(self) -> None:
         """Keep all further writes in memory. Called in a forked worker."""
         self._is_worker = True
-
-    @property
-    def is_open(self) -> bool:
-        """Check whether the files still exist. A reader may hold this object after it has been closed."""
-        return self._finalizer.alive
-
-    def close(self) -> None:
-        """Close the database and delete its files in a background thread."""
-        self._finalizer()
 
 
 _PLACE = 6
@@ -589,16 +559,3 @@ def in_memory(writes: MutableMapping[bytes, Write]) -> dict[bytes, Write]:
 def unreadable() -> OSError:
     """Build the error for a scan that ended early. RocksDB iterators stop silently on read errors."""
     return OSError("could not read the transaction's spilled writes from disk")
-
-
-def _remove(database: Any, log: IO[bytes], path: Path, process: int) -> None:
-    """Delete the spill files of a finished transaction. Does nothing in a forked worker."""
-    if os.getpid() == process:
-        # RocksDB flushes its memtables on close, which would block
-        Thread(target=_close, args=(database, log, path)).start()
-
-
-def _close(database: Any, log: IO[bytes], path: Path) -> None:
-    log.close()
-    database.close()
-    shutil.rmtree(path, ignore_errors=True)

@@ -22,7 +22,7 @@ logger = logging.getLogger(__name__)
 VICTIM_BYTES_MIN = 1 << 20
 _SUSPECTED_AFTER_SECONDS = 0.2
 _WRITE_BYTES = 200  # Python's overhead for a buffered write
-_LOCK_BYTES = 100  # Row locks stay in memory when their writes are spilled.
+_LOCK_BYTES = 100
 
 
 class _Holder(NamedTuple):
@@ -96,5 +96,7 @@ def _held_bytes(client: Client) -> int:
     if (transaction := client.block.transaction) is not None:
         buffer = transaction.buffer
         size += buffer.bytes if buffer.overflow is None else min(buffer.bytes, buffer.overflow.memory_bytes_max)
-        size += _WRITE_BYTES * len(in_memory(buffer.writes)) + _LOCK_BYTES * len(transaction.locked_keys)
+        locks = transaction.locked_keys
+        size += _WRITE_BYTES * len(in_memory(buffer.writes))
+        size += _LOCK_BYTES * (len(locks) if isinstance(locks, list) else locks.in_memory_count)
     return size

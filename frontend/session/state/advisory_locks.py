@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, cast
 from frontend.errors import SqlError
 from frontend.evaluation.system_information import AdvisoryKey, Steps
 from frontend.locks.modes import EXCLUSIVE, SHARE
-from frontend.locks.table import FIRST_ADVISORY_KEY, LockConflict, LockKey, RemoteRequests, Waiter
+from frontend.locks.table import FIRST_ADVISORY_KEY, LockConflict, LockedKeys, RemoteRequests, Waiter
 from frontend.transaction.commit_errors import refusal
 from frontend.transaction.lock_requests import confirm_locks
 from frontend.transaction.region_waits import LOCK
@@ -71,7 +71,7 @@ class SessionLocks:
     def __init__(
         self, services: Services, session: SessionSlots, retry: StatementRetry, block: TransactionBlock
     ) -> None:
-        self.locked_keys: list[LockKey] = []
+        self.locked_keys: LockedKeys = []
         self.waiter: Waiter | None = None
         self.remote_requests: RemoteRequests | None = None
         self._table = services.row_locks

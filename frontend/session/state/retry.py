@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Generator
 from functools import partial
+from itertools import islice
+from operator import countOf
 from time import perf_counter
 from typing import TYPE_CHECKING, Literal
 
@@ -112,7 +114,8 @@ class StatementRetry:
             return []
         if self._count_retry("large", block.session.context.statement_timestamp) != LARGE_RETRIES:
             return []
-        storages = {int.from_bytes(key[:RELATION_BYTES]) for key in keys[::_SAMPLE_STEP] if isinstance(key, bytes)}
+        sample = [*islice(keys, 0, None, _SAMPLE_STEP), *(() if isinstance(keys, list) else keys.prefixes)]
+        storages = {int.from_bytes(key[:RELATION_BYTES]) for key in sample if isinstance(key, bytes)}
         used = map(block.snapshot_catalog.objects.get, sorted({key for key in keys if type(key) is int}))
         tables = [each for each in used if isinstance(each, Table) and each.storage in storages]
         privileges = block.session.context.principal.relation_privileges
@@ -263,8 +266,8 @@ class StatementRetry:
             transaction.stays_in_node = True
         elif not isinstance(conflict, MustRetry):
             relation = conflict.key if isinstance(conflict.key, int) and conflict.strength == ROW_EXCLUSIVE else 0
-            granted = self._granted_relation
-            if relation and transaction.locked_keys[-1:] == [granted] and transaction.locked_keys.count(granted) == 1:
+            granted, keys = self._granted_relation, transaction.locked_keys
+            if relation and keys[-1:] == [granted] and countOf(keys, granted) == 1:
                 # As in `Transaction.depend`: the DDL that blocks this relation may need the previous one too.
                 transaction.release_locks(len(transaction.locked_keys) - 1)
             self._granted_relation = relation

@@ -441,6 +441,8 @@ class TransactionBlock:
             checks = checks_for_locks(transaction, start)
             if checks and self._services.backend.journal.predict_conflict(0, snapshot, {}, checks, (), {}) is not None:
                 raise MustRetry
+            if transaction in table.spilled and self.predict_conflict() is not None:
+                raise MustRetry  # The checks of the writes stand for those of the spilled locks.
 
     def forget_unused_transaction(self) -> bool:
         """Forget a transaction that was begun only to parse or plan, so that the next can choose its own snapshot.

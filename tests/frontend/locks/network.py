@@ -11,7 +11,7 @@ import msgspec
 
 from frontend.locks.cluster_table import ClusterLockTable
 from frontend.locks.frontier import ViewFrontier
-from frontend.locks.table import LockKey, RemoteRequests, Waiter
+from frontend.locks.table import LockedKeys, RemoteRequests, Waiter
 from journal.channel import SILENT_SECONDS, Channel, Kind, encode
 from journal.event import Event
 from tests.simulation.loop import Process
@@ -26,7 +26,7 @@ class Owner:
 
     def __init__(self, *, survives_errors: bool = False) -> None:
         self.survives_errors = survives_errors
-        self.locked_keys: list[LockKey] = []
+        self.locked_keys: LockedKeys = []
         self.waiter: Waiter | None = None
         self.remote_requests: RemoteRequests | None = None
         self.writes: dict[bytes, tuple[bytes, int]] = {}
