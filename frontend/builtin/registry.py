@@ -61,7 +61,12 @@ SAMPLE_LIMIT, SAMPLE_SEED, SAMPLE_DRAW = "sample limit()", "sample seed()", "sam
 KEYED_RANGE = "range(anyelement,anyelement,text)"
 """The constructor of the range types whose bounds carry their sort keys, which needs the catalog."""
 
-PSEUDO_FUNCTIONS = frozenset({IDENTITY_VALUE, KEYED_RANGE, HSTORE_ASSIGNMENT, SAMPLE_LIMIT, SAMPLE_SEED, SAMPLE_DRAW})
+JSON_UNIQUE_KEYS = "json unique keys(json)"
+"""The pseudo-function for `JSON(… WITH UNIQUE KEYS)`."""
+
+PSEUDO_FUNCTIONS = frozenset(
+    {IDENTITY_VALUE, KEYED_RANGE, HSTORE_ASSIGNMENT, SAMPLE_LIMIT, SAMPLE_SEED, SAMPLE_DRAW, JSON_UNIQUE_KEYS}
+)
 """The keys of `SCALARS` that are not in pg_proc."""
 
 SNAPSHOT_FUNCTIONS = ("pg_current_snapshot()", "txid_current_snapshot()")

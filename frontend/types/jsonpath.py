@@ -1,4 +1,4 @@
-"""The jsonpath type: the SQL/JSON path language of PostgreSQL 16 (manual, 9.16.2).
+"""The jsonpath type: the SQL/JSON path language of PostgreSQL 18 (manual, 9.16.2).
 
 A value is the text that PostgreSQL would print. `parse_path` converts it to a tree, which
 `frontend/sql/functions/json/json_paths.py` evaluates.
@@ -9,7 +9,7 @@ A value is the text that PostgreSQL would print. `parse_path` converts it to a t
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from decimal import Decimal
 from json.encoder import encode_basestring
 from typing import Any, NamedTuple
@@ -27,7 +27,11 @@ LAST_LEVEL = 2**32 - 1
 COMPARISONS = ("==", "!=", "<", "<=", ">", ">=")
 PREDICATES = frozenset({*COMPARISONS, "&&", "||", "!", "is unknown", "exists", "starts with", "like_regex"})
 
-_METHODS = ("abs", "size", "type", "floor", "double", "ceiling", "keyvalue", "datetime")
+_TIME_METHODS = ("time", "time_tz", "timestamp", "timestamp_tz")
+_METHODS = (
+    "abs", "size", "type", "floor", "double", "ceiling", "keyvalue", "datetime", "bigint", "boolean", "date", "decimal",
+    "integer", "number", "string", *_TIME_METHODS,
+)  # fmt: skip
 _PRIORITIES = {
     "||": 0, "&&": 1, **dict.fromkeys((*COMPARISONS, "starts with"), 2), "+": 3, "-": 3, "*": 4, "/": 4, "%": 4,
     "sign": 5,
@@ -63,7 +67,7 @@ class Node(NamedTuple):
     key                     the name
     []                      a (first, last or None) pair for each subscript
     **                      the first and last level
-    method                  the name, and the template of datetime if there is one
+    method                  the name, and the arguments: a template, a precision, or a precision and a scale
     sign                    + or -, and the operand
     like_regex              the operand, the pattern and the flags
     ?, all other operators  the operands
@@ -270,9 +274,30 @@ class _Parser:
         is_word, name = self.kind == "word", self._take("word", "string")
         if not (is_word and name.lower() in _METHODS and self.accept("(")):
             return Node("key", (name,))
-        template = (self._take("string"),) if name.lower() == "datetime" and self.kind == "string" else ()
+        arguments = () if self.kind == ")" else self._arguments(name.lower())
         self._expect(")")
-        return Node("method", (name.lower(), *template))
+        return Node("method", (name.lower(), *arguments))
+
+    def _arguments(self, method: str) -> tuple[str | int, ...]:
+        if method == "datetime":
+            return (self._take("string"),)
+        if method in _TIME_METHODS:
+            return (int(parse_numeric(self._integer())),)
+
+        found: list[int] = []
+        while method == "decimal" and (not found or self.accept(",")):
+            sign = self._take(self.kind) if self.kind in ("+", "-") else "+"
+            found.append(int(parse_numeric(self._integer())) * (-1 if sign == "-" else 1))
+        if len(found) > 2:
+            detail = ".decimal() can only have an optional precision[,scale]."
+            raise SqlError("42601", "invalid input syntax for type jsonpath", detail=detail)
+        return tuple(found)
+
+    def _integer(self) -> str:
+        text = self._take("number")
+        if "." in text or ("e" in text.lower() and "x" not in text.lower()):
+            raise _syntax_error(text)
+        return text
 
     def _subscripts(self) -> Node:
         self._subscript_depth += 1
@@ -285,9 +310,7 @@ class _Parser:
     def _level(self) -> int:
         if self.accept("last"):
             return LAST_LEVEL
-        text = self._take("number")
-        if "." in text or ("e" in text.lower() and "x" not in text.lower()):
-            raise _syntax_error(text)
+        text = self._integer()
         if (level := parse_numeric(text)) >= 2**31:
             raise SqlError("22003", f'value "{text}" is out of range for type integer')
         return int(level)
@@ -346,7 +369,8 @@ def _text(node: Node, outer_priority: int = -1) -> str:
             levels = ["last" if level == LAST_LEVEL else str(level) for level in dict.fromkeys(parts)]
             return ".**" if parts == (0, LAST_LEVEL) else f".**{{{' to '.join(levels)}}}"
         case "method":
-            return f".{parts[0]}({''.join(map(encode_basestring, parts[1:]))})"
+            arguments = map(encode_basestring if parts[0] == "datetime" else _integer_text, parts[1:])
+            return f".{parts[0]}({','.join(arguments)})"
         case "?" | "!" | "exists":
             return f"{kind}{' ' * (kind == 'exists')}({_text(parts[0])})"
         case "is unknown":
@@ -361,6 +385,46 @@ def _text(node: Node, outer_priority: int = -1) -> str:
         case _:  # a node that is only its symbol, such as $, @ or last
             return kind
     return f"({text})" if priority <= outer_priority else text
+
+
+def _integer_text(value: Any) -> str:
+    return format_numeric(Decimal(value))  # `str` refuses integers with thousands of digits.
+
+
+def depends_on_time_zone(path: str, variables: Mapping[str, bool | None]) -> bool:
+    """Check whether a path may convert between dates or times with and without a time zone.
+
+    Args:
+        variables: For each variable, whether it has a time zone, or None if it is not a date or time.
+    """
+    conversions: list[Node] = []
+    _zone_status(parse_path(path).root, variables, None, conversions)
+    return bool(conversions)
+
+
+def _zone_status(node: Node, variables: Mapping[str, bool | None], current: object, conversions: list[Node]) -> object:
+    """Return whether the items of a node have a zone: a Boolean, "unknown", or None if they are not dates or times.
+
+    The nodes that may need the time zone are added to `conversions`. `current` is the result for @.
+    """
+    kind, parts = node
+    if kind == "chain":
+        status = _zone_status(parts[0], variables, current, conversions)
+        for accessor in parts[1:]:
+            status = _zone_status(accessor, variables, status, conversions)
+        return status
+    if kind == "variable":
+        return variables.get(parts[0])
+    if kind == "method" and parts[0] == "datetime":
+        return "TZ" in parts[1].upper() if parts[1:] else "unknown"
+    if kind == "method" and parts[0] in ("date", *_TIME_METHODS):
+        conversions.append(node)
+
+    operands = [bound for pair in parts for bound in pair] if kind == "[]" else parts
+    statuses = [_zone_status(each, variables, current, conversions) for each in operands if isinstance(each, Node)]
+    if kind in COMPARISONS and None not in statuses and ("unknown" in statuses or statuses[0] != statuses[1]):
+        conversions.append(node)
+    return current if kind in ("@", "?", "[]", "[*]", "**") else None
 
 
 def _check_patterns(part: object) -> None:

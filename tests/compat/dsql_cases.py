@@ -135,6 +135,9 @@ REFUSED = [
     *_unsupported("function lo_create not supported", "SELECT lo_create(0)"),
     *_unsupported("function pg_notify not supported", "SELECT pg_notify('c', '')"),
     Refused("CREATE TABLE x (id uuid DEFAULT uuidv7())", "42883", "function uuidv7 does not exist"),
+    Refused("SELECT json_value('1', '$')", "42883", "function json_value does not exist"),
+    Refused("SELECT JSON_VALUE('1', '$' RETURNING int)", "42601", 'syntax error at or near "JSON_VALUE"'),
+    Refused("SELECT * FROM JSON_TABLE('1', '$' COLUMNS (a int))", "42601", 'syntax error at or near "JSON_TABLE"'),
     Refused("SELECT to_tsvector('english', 'a')", "42704", 'text search configuration "english" does not exist'),
     Refused("SELECT sys.wait_for_job(s) FROM t WHERE false", "42809", "sys.wait_for_job(text) is a procedure"),
     # Tables

@@ -43,7 +43,7 @@ from typing import Literal
 from frontend.access.privileges import Principal
 from frontend.errors import SqlError, unsupported
 from frontend.evaluation.context import Context
-from frontend.sql.binder import calls, expressions, json_syntax, predicates, procedures
+from frontend.sql.binder import calls, expressions, json_queries, json_syntax, predicates, procedures
 from frontend.sql.binder.collations import collation_of_column
 from frontend.sql.binder.definitions import casts_of
 from frontend.sql.binder.dml import bind_modification
@@ -70,7 +70,7 @@ __all__ = [
 ]
 
 # Importing these modules registers their binding functions in the expression dispatch table.
-_RULES = (calls, json_syntax, predicates, procedures)
+_RULES = (calls, json_queries, json_syntax, predicates, procedures)
 
 
 def _described(column: logical.Column, binding: StatementBinding) -> logical.Column:

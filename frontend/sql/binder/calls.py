@@ -119,6 +119,11 @@ def bind_any_call(
                 return field
         if is_plain and not argument_names and (made := construct(binding, names, arguments, node.variadic, position)):
             return made
+        if is_plain and len(names) == 1 and not (argument_names or node.variadic):
+            from frontend.sql.binder.json_queries import bind_plain_call
+
+            if (special := bind_plain_call(query, name, arguments, position)) is not None:
+                return special
         raise missing_function(binding, node.names, given, argument_names, position)
 
     # The function's kind decides which clauses the call may have, and which node it becomes.

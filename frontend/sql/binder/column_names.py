@@ -40,6 +40,8 @@ def _name(node: ast.Expression, subqueries: dict[int, str]) -> tuple[str, int]:
             return subqueries.get(id(node), NO_NAME), 2
         case ast.SubqueryExpression(kind=kind) | ast.MinMax(kind=kind) | ast.JsonConstructor(kind=kind):
             return kind, 2
+        case ast.JsonFunction(kind=function):
+            return function, 2
         case ast.SqlValue(name=value_name):
             return value_name, 2
         case ast.Row():
@@ -53,4 +55,5 @@ _FIXED: dict[type, str] = {
     ast.NullIf: "nullif",
     ast.ArrayConstructor: "array",
     ast.Grouping: "grouping",
+    ast.JsonTable: "json_table",
 }

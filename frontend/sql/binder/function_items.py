@@ -13,6 +13,7 @@ from frontend.sql.binder.collations import inherit
 from frontend.sql.binder.column_names import label
 from frontend.sql.binder.expressions import bind
 from frontend.sql.binder.from_items import rename
+from frontend.sql.binder.json_queries import bind_table
 from frontend.sql.binder.scopes import FunctionSource, NamespaceItem, ScopeColumn, Source
 from frontend.sql.binder.statement import Query
 from frontend.sql.parser import ast
@@ -105,6 +106,8 @@ def _collation_sources(
 ) -> list[logical.Expression]:
     """Return an expression for each of a function's `count` columns that has the column's collation."""
     binding = query.binding
+    if isinstance(call, logical.JsonTable):
+        return [logical.CaseValue(type=column.type) for column in call.columns]
     if not binding.types.is_row(call.type):
         return [call] * count
     collations = [field.collation for field in binding.types.fields(call.type) or ()] or [
@@ -123,7 +126,10 @@ def _bind_one(
     """Bind one function in FROM and return (call, result columns, whether the result is scalar)."""
     binding = query.binding
     sets_before = len(query.set_returning)
-    bound = bind_any_call(query, node) if isinstance(node, ast.FunctionCall) else bind(query, node)
+    if isinstance(node, ast.FunctionCall):
+        bound = bind_any_call(query, node)
+    else:
+        bound = bind_table(query, node) if isinstance(node, ast.JsonTable) else bind(query, node)
     if len(query.set_returning) > sets_before:
         raise SqlError(
             "0A000",

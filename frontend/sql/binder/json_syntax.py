@@ -12,12 +12,12 @@ from typing import Literal
 
 import msgspec
 
-from frontend.errors import SqlError, unsupported
+from frontend.errors import SqlError
 from frontend.sql.binder.calls import bind_any_call
-from frontend.sql.binder.coercion import coerce_to, unknown_to_text
+from frontend.sql.binder.coercion import coerce, coerce_to, unknown_to_text
 from frontend.sql.binder.expressions import bind, binds
 from frontend.sql.binder.operations import call_by_name
-from frontend.sql.binder.statement import Query
+from frontend.sql.binder.statement import Query, StatementBinding
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.types import oids
@@ -30,11 +30,11 @@ def bind_constructor(query: Query, node: ast.JsonConstructor) -> logical.Express
     """Bind a JSON constructor as json or jsonb. RETURNING any other type adds a cast."""
     binary = False
     if node.returning is not None:
-        target, _ = query.binding.types.resolve(node.returning, query.binding.search_path)
-        if target == oids.BYTEA:
-            raise unsupported("RETURNING bytea", position=node.returning.position)
+        target, typmod = query.binding.types.resolve(node.returning, query.binding.search_path)
         if target not in (oids.JSON, oids.JSONB):
             inner = msgspec.structs.replace(node, returning=None)
+            if target == oids.BYTEA:
+                return as_text_type(query.binding, bind(query, inner), target, typmod)
             return bind(query, ast.Cast(inner, msgspec.structs.replace(node.returning, position=0)))
         binary = target == oids.JSONB
 
@@ -59,6 +59,19 @@ def bind_constructor(query: Query, node: ast.JsonConstructor) -> logical.Express
         unique_keys=node.unique_keys,
         position=node.position,
     )
+
+
+def as_text_type(
+    binding: StatementBinding, document: logical.Expression, target: int, typmod: int
+) -> logical.Expression:
+    """Convert a JSON value to a string type, which does not truncate it, or to bytea in UTF-8."""
+    text = coerce(binding, document, oids.TEXT, "e")
+    if target == oids.BYTEA:
+        utf8 = logical.Constant(type=oids.NAME, value="UTF8")
+        return call_by_name(binding, "convert_to", (oids.TEXT, oids.NAME), [text, utf8])
+    converted = coerce_to(binding, text, target, typmod, "a")
+    assert converted is not None
+    return converted
 
 
 def _document(query: Query, node: ast.Expression) -> logical.Expression:

@@ -149,6 +149,13 @@ class Types:
             oid, typmod = record.type, record.typmod
         return oid, typmod
 
+    def has_constraints(self, oid: int) -> bool:
+        """Check whether a type is a domain that has, or inherits, NOT NULL or a CHECK."""
+        record = self._catalog.user_type(oid) if oid >= oids.FIRST_USER_OID else None
+        if not isinstance(record, Domain) or record.oid != oid:
+            return False
+        return record.not_null or bool(record.constraints) or self.has_constraints(record.type)
+
     def default_of(self, column: Column) -> str | None:
         """Return the SQL text of the column's default, else that of its domain, else None."""
         oid, default = column.type, column.default

@@ -35,6 +35,7 @@ from frontend.sql.compiler.codegen import Binding, Function, Module, Scope
 from frontend.sql.executor import array_assignment, values
 from frontend.sql.functions.json.json_assignment import assign_member
 from frontend.sql.functions.json.json_construction import BUILDERS
+from frontend.sql.functions.json.json_queries import query_value, table_rows
 from frontend.sql.functions.record_columns import checked_field
 from frontend.sql.plan import logical, walk
 from frontend.sql.plan.equivalence import has_hash
@@ -571,6 +572,20 @@ class Expressions:
         codes = [self.code(argument, scope) for argument in expression.arguments]
         return Binding(call(codes), expression.kind == "elements")
 
+    def json_query(self, call: logical.JsonQuery | logical.JsonTable, scope: Scope) -> Binding:
+        """Return the binding of an SQL/JSON query function's value, or of an iterator over the rows of JSON_TABLE."""
+        run = partial(table_rows, call) if isinstance(call, logical.JsonTable) else partial(query_value, call)
+        codes = [self.code(argument, scope) for argument in call.arguments]
+
+        # A lambda cannot wait, which a plan does by yielding.
+        if any(map(_is_blocking, walk.find(call.defaults, logical.Call))):
+            raise unsupported("a function that waits in the DEFAULT of an SQL/JSON function")
+        with self.unhoisted():
+            defaults = "".join([f"lambda: {self.code(each, scope)}, " for each in call.defaults])
+
+        name = self.module.bind(guarded(run, _json_query_cost), "json_query")
+        return Binding(f"{name}({self.function.need('context')}, ({defaults}), {', '.join(codes)})", True)
+
     def _json_test(self, expression: logical.JsonTest, scope: Scope) -> Binding:
         operand = self.value(expression.operand, scope)
         test = partial(is_document, kind=expression.kind, unique_keys=expression.unique_keys)
@@ -889,6 +904,7 @@ _VALUES: dict[type, Any] = {
     logical.BooleanOperation: Expressions._boolean,
     logical.Not: Expressions._not,
     logical.JsonBuild: Expressions._json_build,
+    logical.JsonQuery: Expressions.json_query,
     logical.JsonTest: Expressions._json_test,
     logical.NullTest: Expressions._null_test,
     logical.BooleanTest: Expressions._boolean_test,
@@ -910,6 +926,10 @@ _VALUES: dict[type, Any] = {
     logical.ArraySubquery: Expressions._subquery,
     logical.QuantifiedSubquery: Expressions._subquery,
 }
+
+
+def _json_query_cost(sizes: Sequence[int]) -> int:
+    return costs.search(sizes[2:])  # The context and the defaults precede the document.
 
 
 def _is_never_null(call: logical.Call) -> bool:

@@ -285,6 +285,8 @@ def rows_of_call(pipe: Pipeline, call: logical.Expression, scope: Scope) -> str:
     """
     if not isinstance(call, logical.SetReturningCall):
         return f"({pipe.code(call, scope)},)"
+    if isinstance(call, logical.JsonTable):
+        return pipe.expressions.json_query(call, scope).code
     if is_routine(call.proc_oid):
         return pipe.expressions.routine_call("rows", call, [pipe.code(argument, scope) for argument in call.arguments])
     implementation = registry.SET_RETURNING.get(call.signature) or registry.SCALARS.get(call.signature)
@@ -317,7 +319,7 @@ def rows_of_call(pipe: Pipeline, call: logical.Expression, scope: Scope) -> str:
 
 def _checked_rows(pipe: Pipeline, call: logical.Expression, rows: str) -> str:
     """Check the rows of a function against the columns into which they are expanded."""
-    if not isinstance(call, logical.SetReturningCall) or not call.columns:
+    if not isinstance(call, logical.SetReturningCall) or not call.columns or isinstance(call, logical.JsonTable):
         return rows
     if (
         call.type == oids.RECORD

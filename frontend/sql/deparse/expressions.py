@@ -55,6 +55,7 @@ _PRIMARIES = (
     ast.SubqueryExpression,
     ast.JsonConstructor,
     ast.JsonFormat,
+    ast.JsonFunction,
     ast.Coalesce,
     ast.NullIf,
     ast.MinMax,
@@ -247,6 +248,62 @@ class ExpressionDeparser:
         if node.returning is not None:
             inside += f" RETURNING {self.type_name(node.returning)}"
         return f"{node.kind.upper()}({inside}){self._call_suffix(node)}"
+
+    def _json_function(self, node: ast.JsonFunction) -> str:
+        text = self._list(node.arguments) + self._json_passing(node.passing)
+        if node.clauses.returning is not None:
+            text += " RETURNING " + self._json_type(node.clauses)
+        if node.kind == "json" and (node.unique_keys or not isinstance(node.arguments[0], ast.JsonFormat)):
+            text += " WITH UNIQUE KEYS" if node.unique_keys else " WITHOUT UNIQUE KEYS"
+        return f"{node.kind.upper()}({text}{self._json_clauses(node.clauses)})"
+
+    def _json_passing(self, variables: list[ast.JsonVariable]) -> str:
+        texts = [f"{self.expression(each.value)} AS {quote_identifier(each.name)}" for each in variables]
+        return " PASSING " + ", ".join(texts) if texts else ""
+
+    def _json_type(self, clauses: ast.JsonClauses) -> str:
+        assert clauses.returning is not None
+        return self.type_name(clauses.returning) + (" FORMAT JSON" if clauses.format else "")
+
+    def _json_clauses(self, clauses: ast.JsonClauses) -> str:
+        """Format the clauses that follow the type and the path."""
+        text = ""
+        if clauses.wrapper is not None:
+            text += " WITHOUT WRAPPER" if clauses.wrapper == "without" else f" WITH {clauses.wrapper.upper()} WRAPPER"
+        if clauses.quotes is not None:
+            text += f" {clauses.quotes.upper()} QUOTES"
+        for event, behavior in (("EMPTY", clauses.on_empty), ("ERROR", clauses.on_error)):
+            if behavior is not None:
+                value = "" if behavior.value is None else " " + self.expression(behavior.value)
+                text += f" {behavior.kind.upper()}{value} ON {event}"
+        return text
+
+    def _json_table(self, node: ast.JsonTable) -> str:
+        document, path = node.arguments
+        text = f"{self.expression(document)}, {self._json_path(path, node.name)}{self._json_passing(node.passing)}"
+        on_error = self._json_clauses(ast.JsonClauses(on_error=node.on_error))
+        return f"JSON_TABLE({text} {self._json_columns(node.columns)}{on_error})"
+
+    def _json_path(self, path: Expression, name: str = "") -> str:
+        """Format a path of JSON_TABLE. The grammar allows no cast there, which other literals get for display."""
+        text = self.expression(path.operand if isinstance(path, ast.Cast) else path)
+        return f"{text} AS {quote_identifier(name)}" if name else text
+
+    def _json_columns(self, columns: list[ast.JsonColumn]) -> str:
+        return f"COLUMNS ({', '.join(map(self._json_column, columns))})"
+
+    def _json_column(self, column: ast.JsonColumn) -> str:
+        if column.kind == "nested":
+            assert column.path is not None
+            return f"NESTED PATH {self._json_path(column.path, column.name)} {self._json_columns(column.columns)}"
+        if column.kind == "ordinality":
+            return f"{quote_identifier(column.name)} FOR ORDINALITY"
+        text = f"{quote_identifier(column.name)} {self._json_type(column.clauses)}"
+        if column.kind == "exists":
+            text += " EXISTS"
+        if column.path is not None:
+            text += f" PATH {self._json_path(column.path)}"
+        return text + self._json_clauses(column.clauses)
 
     def _between(self, node: ast.Between) -> str:
         negation = "NOT " if node.negated else ""
@@ -498,6 +555,8 @@ _WRITERS: dict[type[Expression], Callable[..., str]] = {
     ast.IsTest: ExpressionDeparser._is_test,
     ast.JsonTest: ExpressionDeparser._json_test,
     ast.JsonConstructor: ExpressionDeparser._json_constructor,
+    ast.JsonFunction: ExpressionDeparser._json_function,
+    ast.JsonTable: ExpressionDeparser._json_table,
     ast.Between: ExpressionDeparser._between,
     ast.In: ExpressionDeparser._in,
     ast.Like: ExpressionDeparser._like,

@@ -55,7 +55,7 @@ def _option(option: ast.Option) -> str:
     return f"{name}={quote_string(value)}"
 
 
-_CALLS = (ast.FunctionCall, ast.Coalesce, ast.NullIf, ast.MinMax, ast.SqlValue)
+_CALLS = (ast.FunctionCall, ast.Coalesce, ast.NullIf, ast.MinMax, ast.SqlValue, ast.JsonFunction)
 
 
 def is_call(node: Expression) -> bool:

@@ -244,7 +244,8 @@ def _builtin_function(node: ast.FunctionCall) -> str:
 def _newer_functions() -> frozenset[str]:
     """Return the names of the functions from later releases, except new forms of PostgreSQL 16's own."""
     names = {function.signature.partition("(")[0] for function in LATER_FUNCTIONS}
-    return frozenset(names - {"random", "reverse", "pg_logical_emit_message"})
+    names |= {*ast.JSON_FUNCTIONS, "merge_action"}
+    return frozenset(names - {"json", "random", "reverse", "pg_logical_emit_message"})
 
 
 def _newer_function(node: ast.FunctionCall) -> str | None:
@@ -322,6 +323,8 @@ SYNTAX_RULES = (
          lambda node: _builtin_function(node).startswith(_FUNCTIONS) and node.names[-1]),
     _inferred("Functions from releases after PostgreSQL 16, such as `uuidv7`", "function {} does not exist",
               ast.FunctionCall, _newer_function, "42883"),
+    _inferred("The SQL/JSON functions of PostgreSQL 17 and `JSON_TABLE`", 'syntax error at or near "{}"',
+              (ast.JsonFunction, ast.JsonTable), lambda node: getattr(node, "kind", "json_table").upper(), "42601"),
     Rule("Text search in a language", 'text search configuration "{}" does not exist', ast.FunctionCall,
          _text_search_configuration, "42704"),
     _inferred("`SELECT sys.wait_for_job(…)` instead of `CALL`", "sys.wait_for_job(text) is a procedure", ast.Target,

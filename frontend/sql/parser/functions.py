@@ -60,6 +60,10 @@ class FunctionParser(TypeParser):
     def query_in_parentheses(self) -> ast.Select:
         """Parse a parenthesized query."""
 
+    @abstractmethod
+    def json_call(self, call: FunctionCall) -> Expression:
+        """Parse the rest of a call whose arguments are followed by something else than a closing parenthesis."""
+
     def call(self, names: list[str], position: int) -> Expression:
         """Parse the argument list and trailing clauses of a call (`func_application` in gram.y).
 
@@ -72,7 +76,9 @@ class FunctionParser(TypeParser):
             result.star = True
         elif self.type != ")":
             self.call_arguments(result)
-        self.expect(")")
+        if self.type != ")":
+            return self.json_call(result)
+        self.advance()
         if (
             self.type == "STRING"
             and result.arguments

@@ -1,6 +1,8 @@
-"""Parser for the SQL/JSON constructors JSON_OBJECT, JSON_ARRAY, JSON_OBJECTAGG and JSON_ARRAYAGG.
+"""Parser for the SQL/JSON constructors, the query functions and JSON_TABLE.
 
-They have special clauses inside their parentheses, so they cannot be parsed as ordinary calls.
+They have special clauses inside their parentheses, so they cannot be parsed as ordinary calls. The functions that
+PostgreSQL 17 added are not keywords here, so that they take no name away. They begin as ordinary calls, and `json_call`
+takes over at their first special clause.
 """
 
 from __future__ import annotations
@@ -14,9 +16,11 @@ from frontend.sql.parser.functions import FunctionParser
 
 JSON_CONSTRUCTORS = frozenset(("json_object", "json_array", "json_objectagg", "json_arrayagg"))
 
+_ARGUMENT_COUNTS = {"json": 1, "json_serialize": 1, "json_exists": 2, "json_value": 2, "json_query": 2, "json_table": 2}
+
 
 class JsonParser(FunctionParser):
-    """Productions for SQL/JSON constructors."""
+    """Productions for SQL/JSON syntax."""
 
     __slots__ = ()
 
@@ -127,3 +131,143 @@ class JsonParser(FunctionParser):
             self.accept("keys")
             return unique
         return False
+
+    # ------------------------------------------------------------------------------- query functions and JSON_TABLE
+
+    def json_call(self, call: FunctionCall) -> Expression:
+        """Parse the rest of an SQL/JSON function whose first arguments are in `call`, or raise a syntax error."""
+        kind, arguments, position = ".".join(call.names), call.arguments, call.position
+        is_plain = not (call.star or call.distinct or call.variadic or call.order_by or self.text[position - 1] == '"')
+        if kind not in _ARGUMENT_COUNTS or not is_plain:
+            raise self.error()
+
+        # FORMAT JSON after the document has ended the ordinary argument list, so the path may still be to come.
+        start = self.position
+        if len(arguments) == 1 and self.json_format():
+            arguments = [ast.JsonFormat(arguments[0], position=start)]
+            if _ARGUMENT_COUNTS[kind] == 2:
+                self.expect(",")
+                arguments.append(self.expression())
+        if len(arguments) != _ARGUMENT_COUNTS[kind]:
+            raise self.error()
+        if kind == "json_table":
+            return self.json_table(arguments, position)
+
+        # The clauses have one order, and each function has some of them. Those with a path are the query functions.
+        clauses = ast.JsonClauses(position=position)
+        result = ast.JsonFunction(kind, arguments, clauses, position=position)
+        if kind == "json":
+            result.unique_keys = self.unique_keys()
+        if len(arguments) == 2:
+            result.passing = self.json_passing()
+        if kind not in ("json", "json_exists") and self.accept("returning"):
+            self.json_result_type(clauses)
+        if kind == "json_query":
+            self.json_wrapper_and_quotes(clauses)
+        if len(arguments) == 2:
+            self.json_behaviors(clauses, has_on_empty=kind != "json_exists")
+        self.expect(")")
+        return result
+
+    def json_passing(self) -> list[ast.JsonVariable]:
+        """Parse an optional `PASSING value AS name [, ...]`."""
+
+        def variable() -> ast.JsonVariable:
+            value = self.json_value()
+            self.expect("as")
+            return ast.JsonVariable(value, self.label())
+
+        return self.list_of(variable) if self.accept("passing") else []
+
+    def json_result_type(self, clauses: ast.JsonClauses) -> None:
+        """Parse `type [FORMAT JSON]` into `clauses`."""
+        clauses.returning = self.type_name()
+        position = self.position
+        if self.json_format():
+            clauses.format = ast.Node(position=position)
+
+    def json_wrapper_and_quotes(self, clauses: ast.JsonClauses) -> None:
+        """Parse the optional WRAPPER and QUOTES clauses into `clauses`."""
+        if self.accept("without"):
+            clauses.wrapper = "without"
+        elif self.accept("with"):
+            is_conditional = self.accept_word("conditional", "unconditional") == "conditional"
+            clauses.wrapper = "conditional" if is_conditional else "unconditional"
+        if clauses.wrapper is not None:
+            self.accept("array")
+            self.expect("wrapper")
+
+        if quotes := self.accept_word("keep", "omit"):
+            clauses.quotes = "keep" if quotes == "keep" else "omit"
+            self.expect_word("quotes")
+            if self.accept_phrase("on", "scalar"):
+                self.expect_word("string")
+
+    def json_behaviors(self, clauses: ast.JsonClauses, *, has_on_empty: bool) -> None:
+        """Parse `[behavior ON EMPTY] [behavior ON ERROR]` into `clauses`."""
+        while clauses.on_error is None and (behavior := self.json_behavior()) is not None:
+            self.expect("on")
+            if has_on_empty and clauses.on_empty is None and self.accept_word("empty"):
+                clauses.on_empty = behavior
+            else:
+                self.expect_word("error")
+                clauses.on_error = behavior
+
+    def json_behavior(self) -> ast.JsonBehavior | None:
+        position = self.position
+        kind = self.accept_word("default", "error", "null", "true", "false", "unknown", "empty")
+        if kind == "empty":
+            return ast.JsonBehavior(f"empty {self.accept_any('array', 'object') or 'array'}", position=position)
+        if kind is None:
+            return None
+        return ast.JsonBehavior(kind, self.expression() if kind == "default" else None, position=position)
+
+    def json_table(self, arguments: list[Expression], position: int) -> ast.JsonTable:
+        """Parse JSON_TABLE after its document and path."""
+        name = self.name() if self.accept("as") else ""
+        result = ast.JsonTable(arguments, name, self.json_passing(), self.json_columns(), position=position)
+        clauses = ast.JsonClauses()
+        self.json_behaviors(clauses, has_on_empty=False)
+        result.on_error = clauses.on_error
+        self.expect(")")
+
+        path = arguments[1]
+        if "string" not in (getattr(path, "kind", None), getattr(path, "lifted", None)):
+            message = "only string constants are supported in JSON_TABLE path specification"
+            raise SqlError("0A000", message, position=min([each.position for each in ast.nodes(path) if each.position]))
+        return result
+
+    def json_columns(self) -> list[ast.JsonColumn]:
+        self.expect("columns")
+        return self.enclosed_list(self.json_column)
+
+    def json_column(self) -> ast.JsonColumn:
+        position = self.position
+        clauses = ast.JsonClauses(position=position)
+        # `nested path` without a string is a column of the type path.
+        if self.at_word("nested") and self.ahead(1 + self.at_word("path", 1)) == "STRING":
+            self.advance()
+            self.accept_word("path")
+            path = self.json_path()
+            if self.accept("as"):
+                position = self.position
+                return ast.JsonColumn("nested", self.name(), clauses, path, self.json_columns(), position=position)
+            return ast.JsonColumn("nested", "", clauses, path, self.json_columns(), position=position)
+
+        result = ast.JsonColumn("value", self.name(), clauses, position=position)
+        if self.accept_phrase("for", "ordinality"):
+            result.kind = "ordinality"
+            return result
+        self.json_result_type(clauses)
+        if clauses.format is None and self.accept("exists"):
+            result.kind = "exists"
+        if self.accept_word("path"):
+            result.path = self.json_path()
+        if result.kind == "value":
+            self.json_wrapper_and_quotes(clauses)
+        self.json_behaviors(clauses, has_on_empty=result.kind == "value")
+        return result
+
+    def json_path(self) -> ast.Constant:
+        position = self.position
+        return ast.Constant("string", self.string(), position=position)

@@ -549,7 +549,7 @@ class Parser(ExpressionParser):
             return self.table_item()
         if kind == "rows" and self.ahead() == "from":
             return self.function_item(position)
-        if kind in ("xmltable", "json_table") and self.ahead() == "(":
+        if kind == "xmltable" and self.ahead() == "(":
             raise unsupported(kind.upper(), position=position)
         # A parenthesis after the name distinguishes a function from a relation.
         probe = self.index + 1
@@ -645,8 +645,13 @@ class Parser(ExpressionParser):
             self.expect(")")
         else:
             result.calls.append(ast.FunctionItemCall(self.function_without_window(), position=position))
+            if isinstance(result.calls[0].call, ast.JsonTable):  # It defines its own columns, and takes only an alias.
+                result.alias = self.alias()
+                return result
         if self.accept("with", "ordinality"):
             result.ordinality = True
+
+        # A list after the alias has column definitions if a type follows its first name, and otherwise column aliases.
         alias_position = self.position
         if self.type == "as" and self.ahead() == "(":
             self.advance()

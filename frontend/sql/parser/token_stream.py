@@ -378,6 +378,25 @@ class TokenStream:
             self.type == "IDENT" and self.values[self.index] == "async" and self.text[self.starts[self.index]] in "aA"
         )
 
+    def at_word(self, word: str, offset: int = 0) -> bool:
+        """Check for a word that is a keyword only in later releases, `offset` tokens ahead. In quotes, it is a name."""
+        index = self.index + offset
+        return self.ahead(offset) == "IDENT" and self.values[index] == word and self.text[self.starts[index]] != '"'
+
+    def accept_word[Word: str](self, *words: Word) -> Word | None:
+        """Consume and return one of these keywords, which `at_word` may have to find. Return None if none is next."""
+        for word in words:
+            if self.type == word or self.at_word(word):
+                self.advance()
+                return word
+        return None
+
+    def expect_word[Word: str](self, *words: Word) -> Word:
+        """Consume and return one of these keywords, as `accept_word` does, or raise a syntax error."""
+        if (found := self.accept_word(*words)) is None:
+            raise self.error()
+        return found
+
     def if_exists(self) -> bool:
         return self.accept("if", "exists")
 

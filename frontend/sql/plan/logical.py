@@ -387,6 +387,63 @@ class SetReturningCall(Expression):
     input_collation: int = 0  # as in `Call`
 
 
+class JsonFallback(NamedTuple):
+    """The behavior ON EMPTY or ON ERROR.
+
+    Attributes:
+        kind: As in `ast.JsonBehavior`.
+        place: For "default", the index of its expression in the call's `defaults`.
+        is_document: That expression gives jsonb, which still has to be converted to the result type.
+    """
+
+    kind: str
+    place: int = 0
+    is_document: bool = False
+
+
+class JsonRule(NamedTuple):
+    """How an SQL/JSON query function, or a column of JSON_TABLE, gets its value from the items of a path.
+
+    The kind "rows" is a table or NESTED PATH, and has `columns`. Only a part of a table has a `column` name or `path`.
+    """
+
+    kind: Literal["exists", "value", "query", "ordinality", "rows"]
+    type: int = 0
+    typmod: int = -1
+    column: str = ""
+    path: str = ""
+    wrapper: Literal["without", "conditional", "unconditional"] = "without"
+    omits_quotes: bool = False
+    on_empty: JsonFallback = JsonFallback("null")
+    on_error: JsonFallback = JsonFallback("null")
+    columns: tuple[JsonRule, ...] = ()
+
+
+@plan_node
+class JsonQuery(Call):
+    """JSON_EXISTS, JSON_VALUE or JSON_QUERY.
+
+    `arguments` are the jsonb document, the path, and a value for each of `variables`. An expression in `defaults` is
+    evaluated only if its `JsonFallback` applies. `volatile` follows from the path, but is "s" if that is a parameter,
+    which must not keep the call from matching an index.
+    """
+
+    volatile: Literal["i", "s", "v"] = field(compare=False)
+    rule: JsonRule = field(metadata={"evaluated": False})
+    variables: tuple[str, ...]
+    defaults: tuple[Expression, ...]
+
+
+@plan_node
+class JsonTable(SetReturningCall):
+    """JSON_TABLE. Its fields are those of `JsonQuery`."""
+
+    rule: JsonRule = field(metadata={"evaluated": False})
+    variables: tuple[str, ...]
+    defaults: tuple[Expression, ...]
+    collator: Collator | None
+
+
 # ── plan nodes ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
 

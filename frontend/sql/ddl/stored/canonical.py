@@ -74,7 +74,7 @@ def canonical_text(
     """
     nodes, suffix = list(ast.nodes(node)), casts_suffix(expression)
     # CURRENT_DATE and similar keywords keep their spelling. The name of an argument can select an overload.
-    has_spelling = any(isinstance(item, ast.SqlValue | ast.NamedArgument) for item in nodes)
+    has_spelling = any(isinstance(item, ast.SqlValue | ast.NamedArgument) or _is_sql_json(item) for item in nodes)
     # tableoid is bound as a constant, but has another value in a child, or in a copy of the table.
     has_tableoid = any(isinstance(item, ast.ColumnReference) and item.names[-1:] == ["tableoid"] for item in nodes)
     if not (has_spelling or has_tableoid):
@@ -82,6 +82,13 @@ def canonical_text(
         with suppress(_NotPrinted):
             return str(_Printer(columns, catalog, trims).top(expression)) + suffix  # It may be a `Word`.
     return _as_written(node, expression, catalog, search_path, keeps_qualifiers) + suffix
+
+
+def _is_sql_json(node: ast.Node) -> bool:
+    """Check for an SQL/JSON function, whose bound form does not show its clauses. A plain json(…) is a cast."""
+    if isinstance(node, ast.FunctionCall):
+        return node.names[0] != "json" and node.names[0] in ast.JSON_FUNCTIONS
+    return isinstance(node, ast.JsonFunction)
 
 
 def casts_suffix(expression: logical.Expression) -> str:

@@ -1,19 +1,20 @@
 """Evaluates SQL/JSON paths: the jsonb_path_* functions and the operators @? and @@ (PostgreSQL manual, 9.16.2).
 
-A path yields a sequence of items: values as `parse_json` returns them, or a `_Datetime`. A predicate is True, False or
+A path yields a sequence of items: values as `parse_json` returns them, or a `Datetime`. A predicate is True, False or
 None (unknown). In lax mode, arrays are unwrapped where an accessor needs something else, and missing members are no
-error. A `_PathError` makes an enclosing predicate unknown, and ends the result quietly if the call is silent; other
+error. A `PathError` makes an enclosing predicate unknown, and ends the result quietly if the call is silent; other
 errors always reach the client.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
-from decimal import Decimal
+from decimal import ROUND_HALF_UP, Decimal
 from functools import partial
 from itertools import product
+from string import ascii_letters
 from typing import Any, NamedTuple
 
 from frontend.builtin.registry import SCALARS, scalar, set_returning
@@ -32,7 +33,7 @@ from frontend.types.jsonpath import LAST_LEVEL, PREDICATES, Node, json_number, p
 from frontend.types.numeric import parse_numeric
 from frontend.types.registry import sql_name, type_by_oid
 from frontend.types.regular_expressions import Flags, compile_expression
-from frontend.types.zones import MICROSECONDS_PER_SECOND
+from frontend.types.zones import MICROSECONDS_PER_SECOND, abbreviations
 
 _ARITHMETIC = {
     "+": numeric_operators.numeric_add, "-": numeric_operators.numeric_subtract,
@@ -48,13 +49,21 @@ _TYPE_NAMES = {dict: "object", list: "array", str: "string", JsonNumber: "number
 _TIMES = [f"HH24:MI:SS{fraction}{zone}" for zone in ("TZH:TZM", "TZH", "") for fraction in (".US", "")]
 _ISO_TEMPLATES = ("yyyy-mm-dd", *_TIMES, *[f"yyyy-mm-dd{between}{time}" for between in (" ", '"T"') for time in _TIMES])
 _ZONED = (oids.TIMETZ, oids.TIMESTAMPTZ)
+_DATETIME_METHODS = {
+    "date": (oids.DATE, (oids.TIMESTAMP, oids.TIMESTAMPTZ)),
+    "time": (oids.TIME, (oids.TIMETZ, oids.TIMESTAMP, oids.TIMESTAMPTZ)),
+    "time_tz": (oids.TIMETZ, (oids.TIME, oids.TIMESTAMPTZ)),
+    "timestamp": (oids.TIMESTAMP, (oids.DATE, oids.TIMESTAMPTZ)),
+    "timestamp_tz": (oids.TIMESTAMPTZ, (oids.DATE, oids.TIMESTAMP)),
+}
+"""The result type of each method, and the other types that it converts."""
 
 
-class _PathError(SqlError):
+class PathError(SqlError):
     """An error in the document rather than in the call."""
 
 
-class _Datetime(NamedTuple):
+class Datetime(NamedTuple):
     """The result of .datetime(): a value of a date or time type, and the zone as written, in seconds east of UTC."""
 
     type: int
@@ -114,14 +123,14 @@ def _items(node: Node, scope: _Scope) -> Iterator[Any]:
     elif kind == "sign":  # A unary operator applies to each item of a sequence.
         for item in _operands(parts[1], scope):
             if type(item) is not JsonNumber:
-                raise _PathError("2203B", f"operand of unary jsonpath operator {parts[0]} is not a numeric value")
+                raise PathError("2203B", f"operand of unary jsonpath operator {parts[0]} is not a numeric value")
             yield item if parts[0] == "+" else json_number(Decimal(item).copy_negate())
     else:
         # A binary operator needs exactly one number on each side.
         sides = [_operands(part, scope) for part in parts]
         for name, side in zip(("left", "right"), sides, strict=True):
             if len(side) != 1 or type(side[0]) is not JsonNumber:
-                raise _PathError("22038", f"{name} operand of jsonpath operator {kind} is not a single numeric value")
+                raise PathError("22038", f"{name} operand of jsonpath operator {kind} is not a single numeric value")
         try:
             result = _ARITHMETIC[kind](*[Decimal(side[0]) for side in sides])
         except SqlError as error:
@@ -133,7 +142,7 @@ def _as_path_error(error: SqlError) -> SqlError:
     """Return an error that can be suppressed, if `error` is about data."""
     if not error.sqlstate.startswith("22"):
         return error
-    return _PathError(error.sqlstate, error.message, detail=error.detail, hint=error.hint)
+    return PathError(error.sqlstate, error.message, detail=error.detail, hint=error.hint)
 
 
 def _unwrapped(items: Iterator[Any]) -> Iterator[Any]:
@@ -165,14 +174,14 @@ def _accessed(accessor: Node, items: Iterator[Any], scope: _Scope) -> Iterator[A
                 yield from _elements(array, parts, scope) if parts else array
             elif not scope.is_lenient:
                 described = "array accessor" if parts else "wildcard array accessor"
-                raise _PathError("22039", f"jsonpath {described} can only be applied to an array")
+                raise PathError("22039", f"jsonpath {described} can only be applied to an array")
         elif type(item) is dict and (not parts or parts[0] in item):  # `.key`, or `.*` if there are no parts
             yield from (item[parts[0]],) if parts else item.values()
         elif not scope.is_lenient:  # Lax mode skips an item that the accessor does not fit.
             if type(item) is dict:
-                raise _PathError("2203A", f'JSON object does not contain key "{parts[0]}"')
+                raise PathError("2203A", f'JSON object does not contain key "{parts[0]}"')
             sqlstate, described = ("2203A", "member accessor") if parts else ("2203C", "wildcard member accessor")
-            raise _PathError(sqlstate, f"jsonpath {described} can only be applied to an object")
+            raise PathError(sqlstate, f"jsonpath {described} can only be applied to an object")
 
 
 def _descendants(item: Any, level: int, first: int, last: int) -> Iterator[Any]:
@@ -190,27 +199,27 @@ def _elements(array: list[Any], subscripts: tuple[tuple[Node, Node | None], ...]
     def index(node: Node) -> int:
         found = list(_items(node, scope._replace(last=len(array) - 1)))
         if len(found) != 1 or type(found[0]) is not JsonNumber:
-            raise _PathError("22033", "jsonpath array subscript is not a single numeric value")
+            raise PathError("22033", "jsonpath array subscript is not a single numeric value")
         if not -(2**31) - 1 < Decimal(found[0]) < 2**31:
-            raise _PathError("22033", "jsonpath array subscript is out of integer range")
+            raise PathError("22033", "jsonpath array subscript is out of integer range")
         return int(Decimal(found[0]))
 
     for start, end in subscripts:
         first = index(start)
         last = first if end is None else index(end)
         if not scope.is_lenient and not 0 <= first <= last < len(array):
-            raise _PathError("22033", "jsonpath array subscript is out of bounds")
+            raise PathError("22033", "jsonpath array subscript is out of bounds")
         yield from array[max(first, 0) : max(last + 1, 0)]
 
 
-def _method(item: Any, scope: _Scope, name: str, template: str | None = None) -> Iterator[Any]:
+def _method(item: Any, scope: _Scope, name: str, *arguments: Any) -> Iterator[Any]:
     """Yield the results of an item method, such as `.size()`, for one item."""
 
     def wrong(sqlstate: str, wanted: str) -> SqlError:
-        return _PathError(sqlstate, f"jsonpath item method .{name}() can only be applied to {wanted}")
+        return PathError(sqlstate, f"jsonpath item method .{name}() can only be applied to {wanted}")
 
     if name == "type":
-        yield sql_name(item.type) if type(item) is _Datetime else _TYPE_NAMES[type(item)]
+        yield sql_name(item.type) if type(item) is Datetime else _TYPE_NAMES[type(item)]
     elif name == "size":
         if type(item) is list or scope.is_lax:  # In lax mode, any other item counts as an array of one element.
             yield JsonNumber(len(item) if type(item) is list else 1)
@@ -224,14 +233,22 @@ def _method(item: Any, scope: _Scope, name: str, template: str | None = None) ->
             id(item), (0 if item is scope.root else len(scope.object_ids) + 1, item)
         )
         yield from [{"id": JsonNumber(number), "key": key, "value": value} for key, value in item.items()]
-    elif name == "datetime":
+    elif name == "datetime" or name in _DATETIME_METHODS:
         if type(item) is not str:
             raise wrong("22031", "a string")
-        yield _datetime(item, template)
-    elif name == "double":
+        yield _datetime(item, *arguments) if name == "datetime" else _typed_datetime(item, scope, name, *arguments)
+    elif name in ("double", "number", "decimal", "integer", "bigint"):
         if not isinstance(item, str):  # A `JsonNumber` is a string too.
             raise wrong("22036", "a string or numeric value")
-        yield _double(item)
+        yield _double(item) if name == "double" else _number(item, name, arguments)
+    elif name == "boolean":
+        if not isinstance(item, str | bool):
+            raise wrong("22036", "a boolean, string, or numeric value")
+        yield item if isinstance(item, bool) else _boolean(item)
+    elif name == "string":
+        if not isinstance(item, str | bool | Datetime):
+            raise wrong("22036", "a boolean, string, numeric, or datetime value")
+        yield item if type(item) is str else str(item_text(item).strip('"'))
     elif type(item) is JsonNumber:  # The remaining methods are abs, ceiling and floor.
         yield json_number(_ROUNDING[name](Decimal(item)))
     else:
@@ -247,20 +264,104 @@ def _double(item: str) -> JsonNumber:
     else:
         message = "string argument of jsonpath item method .double() is not a valid representation of a double "
         message += "precision number"
-    raise _PathError("22036", message)
+    raise PathError("22036", message)
 
 
-def _datetime(text: str, template: str | None) -> _Datetime:
-    if template is not None:
-        try:
-            return _Datetime(*parse_exactly(text, template))
-        except SqlError as error:
-            raise _as_path_error(error) from None
+def _invalid_argument(item: str, method: str, type_oid: int) -> PathError:
+    message = f'argument "{item}" of jsonpath item method .{method}() is invalid for type {sql_name(type_oid)}'
+    return PathError("22036", message)
+
+
+def _boolean(item: str) -> bool:
+    try:
+        if type(item) is JsonNumber:
+            return bool(type_by_oid(oids.INT4).input(item, -1, PLAIN_CONTEXT))
+        if item == item.strip():
+            return bool(type_by_oid(oids.BOOL).input(item, -1, PLAIN_CONTEXT))
+    except SqlError:
+        raise _invalid_argument(item, "boolean", oids.BOOL) from None
+    raise _invalid_argument(item, "boolean", oids.BOOL)
+
+
+def _number(item: str, method: str, modifiers: Sequence[int]) -> JsonNumber:
+    """Implement .integer(), .bigint(), .number() and .decimal(). The first two round a number, but not a string."""
+    type_oid = {"integer": oids.INT4, "bigint": oids.INT8}.get(method, oids.NUMERIC)
+    for name, modifier in zip(("precision", "scale"), modifiers, strict=False):
+        if not -(2**31) <= modifier < 2**31:
+            raise PathError("22036", f"{name} of jsonpath item method .{method}() is out of range for type integer")
+    behavior = type_by_oid(type_oid)
+    typmod = _numeric_typmod(modifiers) if modifiers else -1
+
+    is_rounded = type_oid != oids.NUMERIC and type(item) is JsonNumber
+    text = f"{Decimal(item).to_integral_value(ROUND_HALF_UP):f}" if is_rounded else item
+    try:
+        value = Decimal(behavior.input(text, -1, PLAIN_CONTEXT))
+        if value.is_finite():
+            return json_number(behavior.apply_typmod(value, typmod, False) if modifiers else value)
+    except SqlError:
+        raise _invalid_argument(item, method, type_oid) from None
+    raise PathError("22036", f"NaN or Infinity is not allowed for jsonpath item method .{method}()")
+
+
+def _numeric_typmod(modifiers: Sequence[int]) -> int:
+    precision, scale, *_ = (*modifiers, 0)
+    if not 1 <= precision <= 1000:
+        raise PathError("22023", f"NUMERIC precision {precision} must be between 1 and 1000")
+    if not -1000 <= scale <= 1000:
+        raise PathError("22023", f"NUMERIC scale {scale} must be between -1000 and 1000")
+    return (precision << 16 | scale & 0x7FF) + 4
+
+
+def _local_item(session: Context, kind: int, value: Any) -> Datetime:
+    """Return an SQL date or time as an item. A timestamptz is shown in the session's time zone."""
+    if kind == oids.TIMESTAMPTZ:
+        local = SCALARS["timestamp(timestamptz)"].call(session, value)
+        return Datetime(kind, value, (local - value) // MICROSECONDS_PER_SECOND)
+    return Datetime(kind, value, -value[1] if kind == oids.TIMETZ else 0)
+
+
+def _typed_datetime(text: str, scope: _Scope, method: str, precision: int | None = None) -> Datetime:
+    """Implement .date(), .time(), .time_tz(), .timestamp() and .timestamp_tz(), which cast what .datetime() finds."""
+    if precision is not None and precision >= 2**31:
+        raise PathError("22031", f"time precision of jsonpath item method .{method}() is out of range for type integer")
+    target, sources = _DATETIME_METHODS[method]
+    item = _iso_datetime(text)
+    if item is None or item.type not in (target, *sources):
+        raise PathError("22031", f'{method} format is not recognized: "{text}"')
+
+    if item.type != target:
+        if item.type in _ZONED or target in _ZONED:
+            _require_zone(scope.session, item.type, target)
+        session = scope.session or PLAIN_CONTEXT
+        cast = SCALARS[f"{type_by_oid(target).name}({type_by_oid(item.type).name})"]
+        item = _local_item(session, target, cast.call(*[session] * cast.context, item.value))
+    if precision is None:
+        return item
+    return item._replace(value=type_by_oid(target).apply_typmod(item.value, min(precision, 6), False))
+
+
+def _iso_datetime(text: str) -> Datetime | None:
+    """Parse a date or time in one of the ISO 8601 forms, or return None."""
+    # The templates know only numeric zones, so an abbreviation such as Z or EST is replaced by its offset.
+    clock = text.rstrip(ascii_letters)
+    if (zone := abbreviations().get(text[len(clock) :].lower())) is not None and zone.offset is not None:
+        text = clock + _zone_text(zone.offset)
     for usual in _ISO_TEMPLATES:
         with suppress(SqlError):
-            return _Datetime(*parse_exactly(text, usual))
+            return Datetime(*parse_exactly(text, usual))
+    return None
+
+
+def _datetime(text: str, template: str | None = None) -> Datetime:
+    if template is not None:
+        try:
+            return Datetime(*parse_exactly(text, template))
+        except SqlError as error:
+            raise _as_path_error(error) from None
+    if (item := _iso_datetime(text)) is not None:
+        return item
     hint = "Use a datetime template argument to specify the input data format."
-    raise _PathError("22031", f'datetime format is not recognized: "{text}"', hint=hint)
+    raise PathError("22031", f'datetime format is not recognized: "{text}"', hint=hint)
 
 
 # ── predicates ──────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -294,7 +395,7 @@ def _truth(node: Node, scope: _Scope) -> bool | None:
             test, others = _starts_with, list(_items(parts[1], scope))
         else:
             test, others = partial(_compare, kind, scope.session), _operands(parts[1], scope)
-    except _PathError:
+    except PathError:
         return None
 
     # One true pair of items suffices. Lax mode stops there, but in strict mode any unknown pair makes the result
@@ -338,19 +439,24 @@ def _compare(operator: str, session: Context | None, left: Any, right: Any) -> b
         return None
     if kind is JsonNumber:
         left, right = Decimal(left), Decimal(right)
-    elif kind is _Datetime:
+    elif kind is Datetime:
         if len({each.type in (oids.TIME, oids.TIMETZ) for each in (left, right)}) > 1:
             return None
         left, right = _comparable(left, right.type, session), _comparable(right, left.type, session)
     return _COMPARE[operator](left, right)
 
 
-def _comparable(item: _Datetime, other: int, session: Context | None) -> Any:
-    """Convert a date or time to a key that can be compared with that of a value of type `other`."""
-    if session is None and other in _ZONED and item.type not in _ZONED:
-        source, target = type_by_oid(item.type).name, type_by_oid(other).name
-        message = f"cannot convert value from {source} to {target} without time zone usage"
+def _require_zone(session: Context | None, source: int, target: int) -> None:
+    if session is None:
+        types = f"{type_by_oid(source).name} to {type_by_oid(target).name}"
+        message = f"cannot convert value from {types} without time zone usage"
         raise SqlError("0A000", message, hint="Use *_tz() function for time zone support.")
+
+
+def _comparable(item: Datetime, other: int, session: Context | None) -> Any:
+    """Convert a date or time to a key that can be compared with that of a value of type `other`."""
+    if other in _ZONED and item.type not in _ZONED:
+        _require_zone(session, item.type, other)
     if item.type == oids.TIMETZ:
         return timetz_key(item.value)
     if item.type == oids.TIME:
@@ -372,17 +478,48 @@ def _begin(
     return root, _Scope(parse_json(document), named, session, ctype, {}, is_lax, is_lax)
 
 
-def _json_text(item: Any) -> str:
-    if type(item) is not _Datetime:
+def item_text(item: Any) -> str:
+    """Return an item as jsonb."""
+    if type(item) is not Datetime:
         return dump_json(item)
     kind, value, offset = item
+    if kind not in (oids.TIME, oids.TIMETZ) and (text := _output(kind, value)).endswith("infinity"):
+        return f'"{text}"'  # Only a variable can be infinite.
     if kind in _ZONED:
         kind, value = (
             (oids.TIME, value[0]) if kind == oids.TIMETZ else (oids.TIMESTAMP, value + offset * MICROSECONDS_PER_SECOND)
         )
-    text, era, _ = type_by_oid(kind).output(value, PLAIN_CONTEXT).partition(" BC")
-    zone = f"{'-' if offset < 0 else '+'}{abs(offset) // 3600:02}:{abs(offset) // 60 % 60:02}" * (item.type in _ZONED)
+    text, era, _ = _output(kind, value).partition(" BC")
+    zone = _zone_text(offset) * (item.type in _ZONED)
     return f'"{text.replace(" ", "T")}{zone}{era}"'
+
+
+def _zone_text(offset_seconds: int) -> str:
+    minutes = abs(offset_seconds) // 60
+    return f"{'-' if offset_seconds < 0 else '+'}{minutes // 60:02}:{minutes % 60:02}"
+
+
+def _output(kind: int, value: Any) -> str:
+    return type_by_oid(kind).output(value, PLAIN_CONTEXT)
+
+
+class PathRunner:
+    """Evaluates paths with the same variables for the SQL/JSON query functions, which may use the time zone."""
+
+    def __init__(self, session: Context, variables: dict[str, Any], ctype: CharacterType) -> None:
+        self._session, self._variables, self._ctype = session, variables, ctype
+
+    def _begin(self, root: Any, path: str) -> tuple[Node, _Scope]:
+        is_lax, node = parse_path(path)
+        return node, _Scope(root, self._variables, self._session, self._ctype, {}, is_lax, is_lax)
+
+    def items(self, root: Any, path: str) -> list[Any]:
+        """Return the items of a path in a parsed document. Raise `PathError` if the path does not fit it."""
+        return list(_items(*self._begin(root, path)))
+
+    def exists(self, root: Any, path: str) -> bool:
+        """Check whether a path has an item. Raise `PathError` if it does not fit the document."""
+        return _exists(*self._begin(root, path))
 
 
 def query(
@@ -391,9 +528,9 @@ def query(
     """Return the items of a path as jsonb. A silent call returns those before the first error."""
     found = []
     size = 0
-    with suppress(*[_PathError] * is_silent):
+    with suppress(*[PathError] * is_silent):
         for item in _items(*_begin(session, document, path, variables, ctype)):
-            found.append(_json_text(item))
+            found.append(item_text(item))
             size += len(found[-1])
             check_value_size(size)
     return found
@@ -414,7 +551,7 @@ def query_first(
 def exists(
     session: Context | None, document: str, path: str, variables: str, is_silent: bool, *, ctype: CharacterType = ASCII
 ) -> bool | None:
-    with suppress(*[_PathError] * is_silent):
+    with suppress(*[PathError] * is_silent):
         return _exists(*_begin(session, document, path, variables, ctype))
     return None
 

@@ -34,12 +34,14 @@ from storage.encoding.records import record_class
 Column = tuple[str, int, int]  # name, type, typmod
 
 
-def _value(context: Context, text: str, oid: int, typmod: int, key: str, base: Any = None) -> Any:
+def converted_member(context: Context, text: str, oid: int, typmod: int, key: str, base: Any = None) -> Any:
     """Convert one JSON member to type `oid`. For a row type, `base` supplies the fields that are missing."""
     if not is_known_type(oid) and not element_of(oid):
         domain = context.catalog.user_type(oid)
         if isinstance(domain, Domain):
-            return checked_in_domain(oid, _value(context, text, domain.type, domain.typmod, key, base), context)
+            return checked_in_domain(
+                oid, converted_member(context, text, domain.type, domain.typmod, key, base), context
+            )
     if text == "null":
         return None
     if oid == oids.JSON:
@@ -100,7 +102,7 @@ class _Array:
             if level < self.depth:
                 items.append(self.fill(text[start:end], (*place, len(items))))
             else:
-                items.append(_value(self.context, text[start:end], self.element, self.typmod, ""))
+                items.append(converted_member(self.context, text[start:end], self.element, self.typmod, ""))
         if self.lengths.setdefault(level, len(items)) != len(items):
             detail = "Multidimensional arrays must have sub-arrays with matching dimensions."
             raise SqlError("22P02", "malformed JSON array", detail=detail)
@@ -125,7 +127,7 @@ def _row(context: Context, text: str, columns: Sequence[Column], base: tuple[Any
     for place, (name, oid, typmod) in enumerate(columns):
         old = None if base is None else base[place]
         if name in given or base is None:  # Convert missing members as null, so that domain constraints are checked.
-            values.append(_value(context, given.get(name, "null"), oid, typmod, name, old))
+            values.append(converted_member(context, given.get(name, "null"), oid, typmod, name, old))
         else:
             values.append(old)
     return tuple(values)

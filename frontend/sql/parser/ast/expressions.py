@@ -194,6 +194,72 @@ class JsonConstructor(Expression):
     over: WindowDefinition | None = None
 
 
+JSON_FUNCTIONS = ("json", "json_scalar", "json_serialize", "json_exists", "json_value", "json_query")
+"""The SQL/JSON functions of PostgreSQL 17, which are not in pg_proc."""
+
+
+class JsonBehavior(Node):
+    """What precedes ON EMPTY or ON ERROR. `kind` is its keywords, such as "empty array", and "default" has `value`."""
+
+    kind: str
+    value: Expression | None = None
+
+
+class JsonClauses(Node):
+    """The clauses that shape the result of an SQL/JSON function or of a column of JSON_TABLE.
+
+    Attributes:
+        format: FORMAT JSON after the type, if it is written.
+    """
+
+    returning: TypeName | None = None
+    format: Node | None = None
+    wrapper: Literal["without", "conditional", "unconditional"] | None = None
+    quotes: Literal["keep", "omit"] | None = None
+    on_empty: JsonBehavior | None = None
+    on_error: JsonBehavior | None = None
+
+
+class JsonVariable(Node):
+    """`value AS name` in PASSING."""
+
+    value: Expression
+    name: str
+
+
+class JsonFunction(Expression):
+    """A call of one of `JSON_FUNCTIONS` with special clauses. Without any, it is parsed as a `FunctionCall`.
+
+    `arguments` are the document and, for a query function, the path.
+    """
+
+    kind: str
+    arguments: list[Expression]
+    clauses: JsonClauses
+    passing: list[JsonVariable] = []
+    unique_keys: bool = False
+
+
+class JsonColumn(Node):
+    """An item of JSON_TABLE's COLUMNS. A nested one has `columns`, and its `name` is that of its path, or ""."""
+
+    kind: Literal["ordinality", "value", "exists", "nested"]
+    name: str
+    clauses: JsonClauses
+    path: Constant | None = None
+    columns: list[JsonColumn] = []
+
+
+class JsonTable(Expression):
+    """JSON_TABLE, as the call of a `FunctionItem`. `arguments` are the document and the path, which has `name`."""
+
+    arguments: list[Expression]
+    name: str
+    passing: list[JsonVariable]
+    columns: list[JsonColumn]
+    on_error: JsonBehavior | None = None
+
+
 class JsonTest(Expression):
     """`operand IS [NOT] JSON [VALUE|ARRAY|OBJECT|SCALAR] [WITH UNIQUE KEYS]`."""
 
