@@ -10,6 +10,8 @@ from storage.mvcc.logical_sizes import database_bytes
 from storage.ranges.reports import Overview
 
 COLUMNS_SECONDS = 600.0
+CORES_MAX = 1.0
+"""What a node can use without a quota, because its statements run on one thread."""
 
 
 class LoadMeter:
@@ -20,7 +22,7 @@ class LoadMeter:
         self._earlier_bytes = earlier_bytes
         self._batches: dict[int, int] = {}  # by the id() of each connection
         self._measured = _times()
-        self._cores_max = 1.0
+        self._cores_max = CORES_MAX
         self._commits_count = 0
 
     def is_outdated(self, load: NodeLoad | None) -> bool:
@@ -46,7 +48,7 @@ class LoadMeter:
         elapsed, runnable, used = (now - then for then, now in zip(before, self._measured, strict=True))
         busy, cores = (min(seconds / max(elapsed, 1.0), 1.0) for seconds in (runnable, used))
         if busy > BUSY_SHARES[0]:
-            self._cores_max = min(machine.cores(), 1.0)
+            self._cores_max = min(machine.cores(), CORES_MAX)
         load = NodeLoad(busy, is_ready=node.is_ready, cores=cores, cores_max=self._cores_max)
         load.is_stranded = node.is_stranded
         if services is not None:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import contextlib
+import os
+import signal
 import subprocess
 import sys
 import threading
@@ -22,6 +24,8 @@ from frontend.wire.cancellation import NODE_SHIFT
 from journal.proposals.transaction_ids import LEASED_NODES
 from loadtest.target import foreign_environment
 from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Described, Fleet
+from tests.deploy.control.fleet.test_restoration import public_path as public_path
+from tests.deploy.server.keys.places import key_file, mounted_disk
 
 pytestmark = [pytest.mark.release, pytest.mark.timeout(900)]
 
@@ -32,6 +36,11 @@ SETTINGS = {
     "gateways_max": 2,
     "cluster_settings.slice_ms_max": 1000,  # on a slow machine, forked workers would take the load
 }
+
+
+@pytest.fixture(autouse=True)
+def small_cores(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("PYTHONPATH", str(Path(__file__).with_name("small_cores")))
 
 
 class Shop:
@@ -173,3 +182,41 @@ def test_a_single_region_cluster_is_branched_and_deleted_while_grown(tmp_path: P
             assert fleet.run(0, branch, "TABLE sys.ranges") == []
             dsql.delete_cluster(identifier=identifier)
             shop.wait("erased", lambda: not list(tmp_path.glob(f"*/service/clusters/{identifier}*")))
+
+
+def test_a_secondary_gateway_of_an_isolated_encrypted_cluster_has_all_features(public_path: Path) -> None:
+    key, mark = key_file(public_path / "key"), "r7Qx2LmV9zKd"
+    settings = SETTINGS | {"kms_keys_allowed": [key], "isolate_accounts": True, "profile": "postgres"}
+    with mounted_disk(public_path, size="3G") as disk:
+        for number in range(3):
+            (disk.path / str(number)).mkdir(0o755)
+        with Fleet(disk.path, EAST, EAST, EAST, **settings) as fleet:
+            shop = Shop(fleet, fleet.client().create_cluster(kmsEncryptionKey=key))
+            shop.run(
+                f"CREATE EXTENSION vector; CREATE TABLE v AS SELECT i, '{mark}' AS note, ARRAY[i, 0]::vector(2) AS e "
+                "FROM generate_series(1, 30000) i"
+            )
+            shop.run("CREATE INDEX ON v USING hnsw (e vector_l2_ops) WHERE i <= 300")
+            with shop.load(24):
+                shop.wait("a gateway commits", shop.used_gateway_count)
+                session = shop.gateway_session()
+
+            def check_features(total: int) -> None:
+                nearest = "SELECT i FROM v WHERE i <= 300 ORDER BY e <-> '[7.1,0]' LIMIT 3"
+                assert session.execute(nearest).fetchall() == [(7,), (8,), (6,)]
+                report = "SELECT note, sum(i) FROM v GROUP BY note"
+                shop.wait("columns", lambda: "DuckDB" in str(session.execute(f"EXPLAIN ANALYZE {report}").fetchall()))
+                assert session.execute(report).fetchall() == [(mark, total)]
+
+            with session:
+                session.execute("SET boreal.analytics = always")
+                check_features(sum(range(30001)))
+
+                # The gateway outlives the process of the member whose files it has open.
+                for number in fleet.services:
+                    lock = fleet.data(number) / "clusters" / shop.cluster["identifier"] / "data" / "lock"
+                    os.kill(int(lock.read_text()), signal.SIGKILL)
+                    fleet.settle()
+                shop.run("UPDATE v SET i = 0 WHERE i = 30000")
+                check_features(sum(range(30000)))
+        assert not disk.readable([mark])
