@@ -28,7 +28,7 @@ class SpilledKeys(SpillDatabase):
     def get(self, key: bytes) -> bytes | None:
         """Return the value of `key`, or None if it has none."""
         bounds = self.bounds.get(key[:PREFIX_LENGTH])
-        if bounds is None or not bounds[0] <= key <= bounds[1]:
+        if bounds is None or not bounds[0] <= key <= bounds[1] or not self._filter.may_have(key):
             return None
         found: bytes | None = self._database.get(key)
         return found
@@ -40,6 +40,7 @@ class SpilledKeys(SpillDatabase):
         deque(map(batch.put, keys, map(values.__getitem__, keys), strict=True), 0)
         self._write(batch)
 
+        self._filter.add(keys)
         for prefix, run in split_runs(keys):
             first, last = keys[run.start], keys[run.stop - 1]
             low, high = self.bounds.get(prefix, (first, last))

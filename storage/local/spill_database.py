@@ -10,13 +10,16 @@ from pathlib import Path
 from threading import Thread
 from typing import IO, Any
 
-from rocksdict import Cache, DBCompressionType, Options, Rdict, WriteOptions
+from rocksdict import Cache, DBCompactionStyle, DBCompressionType, Options, Rdict, WriteOptions
 
+from storage.encoding.key_filter import KeyFilter
 from storage.encoding.table_files import table_options
 from storage.fork_pin import ForkPin
 
 _BLOCK_BYTES = 4 << 10
 _NEVER = 1 << 30
+_RUNS_MAX = 10
+_FILTER_BYTES_MAX = 8 << 20
 
 
 class SpillDatabase:
@@ -42,6 +45,9 @@ class SpillDatabase:
         # The default cache has locks, which a compaction could hold during a fork.
         blocks = Cache.new_hyper_clock_cache(buffer_bytes, _BLOCK_BYTES)
         options.set_block_based_table_factory(table_options(blocks, _BLOCK_BYTES))
+        # Every file spans all tables and indexes, so leveled compaction would rewrite everything for every four files.
+        options.set_compaction_style(DBCompactionStyle.universal())
+        options.set_level_zero_file_num_compaction_trigger(_RUNS_MAX)
         # Never stall writes for compaction. Reads tolerate the additional files.
         options.set_level_zero_slowdown_writes_trigger(_NEVER)
         options.set_level_zero_stop_writes_trigger(_NEVER)
@@ -50,6 +56,7 @@ class SpillDatabase:
         unlogged: Any = WriteOptions()
         unlogged.disable_wal = True
         self._database.set_write_options(unlogged)
+        self._filter = KeyFilter(min(buffer_bytes, _FILTER_BYTES_MAX))  # A subclass adds every key that it stores.
         self.require_room: Callable[[], None] = lambda: None
 
         self._files: list[IO[bytes]] = []  # those of a subclass, which are closed with the database

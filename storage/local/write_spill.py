@@ -10,6 +10,9 @@ The numbers also suffice to roll back new keys and to hide them from a statement
 (`frontend.transaction.visibility`). New keys reach RocksDB a group at a time, sorted, because an UPDATE adds them one
 by one, and a write batch costs several times as much as a key.
 
+Most lookups are for new keys. They reach RocksDB only if the key is below the greatest of its table or index, and
+passes a filter in memory.
+
 The log is a file that only grows. It keeps long values out of RocksDB, which would copy them in every flush and
 compaction. It also lets COMMIT read the writes in order, without a lookup for each, unless some have changed since.
 
@@ -249,8 +252,7 @@ class SpilledWrites(SpillDatabase, MutableMapping[bytes, Write]):
     def _stored(self, key: bytes) -> bytes | None:
         if key > self._last.get(key[:_PLACE], b""):
             return None
-        found: bytes | None = self._pending.get(key) or self._database.get(key)
-        return found
+        return self._pending.get(key) or (self._database.get(key) if self._filter.may_have(key) else None)
 
     def __getitem__(self, key: bytes) -> Write:
         found: Write | None = self.get(key)
@@ -306,7 +308,10 @@ class SpilledWrites(SpillDatabase, MutableMapping[bytes, Write]):
         asked, memory, last = [*keys], self.memory, self._last
         if any(map(self.__contains__, filter(memory.__contains__, asked))):
             return True
-        on_disk = [key for key in filterfalse(memory.__contains__, asked) if key <= last.get(key[:_PLACE], b"")]
+        if not self._pending.keys().isdisjoint(filterfalse(memory.__contains__, asked)):
+            return True
+        in_range = [key for key in filterfalse(memory.__contains__, asked) if key <= last.get(key[:_PLACE], b"")]
+        on_disk = [*filter(self._filter.may_have, in_range)]
         return bool(on_disk) and any(self._read(on_disk))
 
     def _numbered(self, numbers: range) -> Iterator[tuple[int, list[_Record]]]:
@@ -354,7 +359,7 @@ class SpilledWrites(SpillDatabase, MutableMapping[bytes, Write]):
         place = key[:_PLACE]
         if key > self._last.get(place, b""):
             self._last[place] = key
-        elif key in self._pending or self._database.get(key) is not None:
+        elif key in self._pending or (self._filter.may_have(key) and self._database.get(key) is not None):
             return False
 
         stored = self._pending[key] = _HEAD.pack(kind, self.next_number) + value
@@ -458,6 +463,7 @@ class SpilledWrites(SpillDatabase, MutableMapping[bytes, Write]):
         """Begin a batch for `_write`, with the pending keys and the `added` ones."""
         batch, stored = WriteBatch(raw_mode=True), self._pending | added
         keys = sorted(stored)
+        self._filter.add(keys)
         deque(map(batch.put, keys, map(stored.__getitem__, keys), strict=False), 0)
         return batch
 

@@ -10,7 +10,7 @@ Hot path: `Scan.fetch` costs about 0.35 µs per visible row. Guarded by tests/st
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from operator import itemgetter
 from typing import Any
 
@@ -18,6 +18,7 @@ from storage import store
 from storage.cache.pages import AFTER_VERSIONS
 from storage.cache.recent_writes import RecentVersions
 from storage.cache.tombstone_skip import FirstLiveKeys
+from storage.encoding.key_filter import KeyFilter
 from storage.encoding.keys import successor
 from storage.encoding.versions import (
     HISTORY_PREFIX,
@@ -33,35 +34,10 @@ from storage.fork_pin import ITERATOR_OWNERS
 
 TOMBSTONE_LIMIT = 4096  # tombstones skipped before a batch ends, which bounds the time per batch
 BYTES_PER_BATCH_ROW = 2048  # a longer value counts as several rows, so a batch of 256 is at most 512 KiB plus one value
-_FILTER_MASK = (1 << 20) - 1
 SKIP_LIMIT = 16  # versions of one key stepped over before a seek is cheaper
 
 _END: Iterator[tuple[bytes, bytes]] = iter(())
 _KEY, _VALUE = itemgetter(0), itemgetter(1)
-
-
-class KeyFilter:
-    """A Bloom filter of a layer's keys, with one hash function and a byte for each bit.
-
-    RocksDB's own filters are of no use for a layer, because they hold too few bytes after its prefix. A seek would read
-    a block from every new file, for each key that the next batch of a load checks for duplicates. With 150,000 keys,
-    this filter saves seven seeks out of eight.
-    """
-
-    __slots__ = ("_slots",)
-
-    def __init__(self) -> None:
-        self._slots = bytearray(_FILTER_MASK + 1)
-
-    def add(self, keys: Iterable[bytes]) -> None:
-        """Add keys without a version suffix or the layer's prefix."""
-        slots = self._slots
-        for key in keys:
-            slots[hash(key) & _FILTER_MASK] = 1
-
-    def may_have(self, key: bytes) -> bool:
-        """Return False if the key has certainly not been added."""
-        return self._slots[hash(key) & _FILTER_MASK] != 0
 
 
 class StagedLayer:
@@ -77,7 +53,8 @@ class StagedLayer:
         database: The RocksDB handle, which already holds all the rows. None is added, and none is removed while a
             reader uses the layer.
         commit_ts: Commit timestamp of the transaction. Older snapshots do not see the layer.
-        key_filter: Has all keys of the layer. None means that there is no filter, as after a restart.
+        key_filter: Has all keys of the layer, without its prefix. None means that there is no filter, as after a
+            restart. RocksDB's own filters are of no use for a layer, because they hold too few bytes after its prefix.
 
     Attributes:
         moved_to: Rows below this key have been moved to their final keys. SENTINEL means that all have; their versions

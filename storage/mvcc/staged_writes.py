@@ -46,6 +46,7 @@ from journal.value_chunks import ChunkAssembler
 from storage import steps
 from storage.catalog.objects import CATALOG_STORAGE_ID, FIRST_USER_STORAGE_ID
 from storage.encoding import keys
+from storage.encoding.key_filter import KeyFilter
 from storage.encoding.large_values import MARK, logical_bytes, whole_bytes
 from storage.encoding.versions import (
     AREAS,
@@ -61,7 +62,7 @@ from storage.encoding.versions import (
 from storage.mvcc.deleted_ranges import DeletedRange, DeletedRanges
 from storage.mvcc.logical_sizes import Sizes, bytes_of, total_of
 from storage.mvcc.row_counts import tally_of_kinds
-from storage.mvcc.scans import KeyFilter, PinnedDatabase, StagedLayer
+from storage.mvcc.scans import PinnedDatabase, StagedLayer
 from storage.mvcc.sorted_loads import SortedLoader, delete_unfinished, split_runs
 from storage.mvcc.store import VersionedStore
 from storage.mvcc.value_store import ValueWriter, needs_writer
