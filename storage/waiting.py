@@ -270,9 +270,12 @@ class Job:
 
     Attributes:
         grown_bytes: By how much the process's memory has grown during the call, if a watchdog measures that.
+        free_bytes_max: The most free memory that the watchdog has seen since `grown_bytes` was 0.
     """
 
-    __slots__ = ("_done", "_function", "_stack", "grown_bytes")
+    __slots__ = ("_done", "_function", "_stack", "free_bytes_max", "grown_bytes")
+
+    free_bytes_max: int
 
     def __init__(self, function: Callable[[], Any], done: Callable[[Any, BaseException | None], object]) -> None:
         self._function, self.grown_bytes = function, 0

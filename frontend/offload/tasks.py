@@ -154,13 +154,16 @@ class TaskRunner:
         is_attempting: A message handler is making the first attempt of a statement that calls routines.
         node_waits: The number of waits in progress that only the node process can complete (`in_node`).
         grown_bytes: By how much the node's memory has grown while the task was running, as the watchdog has seen it.
+        free_bytes_max: The most free memory that the watchdog has seen since `grown_bytes` was 0.
     """
 
     __slots__ = (
         "_cancelled", "_connection", "_parked", "_paused_mid_slice", "_reading", "_scheduled", "_slice_end",
         "_stack", "_suspended", "_task", "_woken", "deadline", "meter", "node_waits", "_thrown",
-        "_instead", "ended_at", "grown_bytes", "is_attempting", "uninterruptible",
+        "_instead", "ended_at", "free_bytes_max", "grown_bytes", "is_attempting", "uninterruptible",
     )  # fmt: skip
+
+    free_bytes_max: int
 
     def __init__(self, connection: Connection, meter: Meter = UNMETERED) -> None:
         self.meter = meter

@@ -84,7 +84,7 @@ class Watchdog:
         self, workers: WorkerPool | None, slice_seconds: float = SLICE_SECONDS, free_bytes: Callable[[], int] = int
     ) -> None:
         self._free_bytes = free_bytes
-        self._first_free_bytes = self._last_free_bytes = free_bytes()
+        self._last_free_bytes = free_bytes()
         self._workers = workers
         self._slice_seconds = slice_seconds
         self._planning_seconds = slice_seconds / SLICE_SECONDS * PLANNING_SECONDS
@@ -165,8 +165,11 @@ class Watchdog:
         self._last_free_bytes = free_bytes
         if waiter is None:
             return None
-        # What other callbacks free for the work, such as its output, is not subtracted. The total growth bounds that.
-        waiter.grown_bytes = min(waiter.grown_bytes + before - free_bytes, self._first_free_bytes - free_bytes)
+
+        # What other callbacks and threads free for the work, such as its output or its spilled writes, is not
+        # subtracted, so the sum of a long load keeps rising. The growth since its lowest point bounds that.
+        waiter.free_bytes_max = max(waiter.free_bytes_max, before) if waiter.grown_bytes else before
+        waiter.grown_bytes = min(waiter.grown_bytes + before - free_bytes, waiter.free_bytes_max - free_bytes)
         if waiter.grown_bytes <= max(free_bytes, GROWTH_BYTES_MIN):
             return None
         detail = f"The statement has taken {waiter.grown_bytes >> 20} MB, more than memory_bytes leaves for all others."

@@ -244,6 +244,11 @@ class Function:
         yield
         self.growing.pop()
 
+    def spill_from_here_on(self, rows: str, spill: str) -> None:
+        """Do the same as `spill_when_large` in the rest of the function, for a list that lasts until the plan ends."""
+        is_full = f"state.needs_spill({self.module.new_memory_id()}, len({rows}), {rows}[-1])"
+        self.growing.insert(0, (f"if {rows} and {is_full}: {spill}", False))  # An open context removes the last.
+
     # ── lines ──────────────────────────────────────────────────────────────────────────────────────────────────────
 
     def line(self, text: str) -> None:

@@ -31,6 +31,7 @@ from frontend.sql.compiler.subquery_lookups import with_lookups
 from frontend.sql.compiler.triggers import EventQueue, Triggers
 from frontend.sql.executor import dml_errors
 from frontend.sql.executor.row_tids import UpdatedTids
+from frontend.sql.executor.spilled_queue import spill_queue
 from frontend.sql.plan import logical
 from frontend.sql.plan.walk import is_repeatable, produced_columns, references, walk
 from storage.optimizations import ENABLED
@@ -518,13 +519,17 @@ def _links(
 ) -> str:
     """Return the source of the `AffectedConstraints` for an update of `changed`, or "" if no constraint is affected.
 
-    `changed` is None for a delete.
+    `changed` is None for a delete. The caller queues the rows, so the code that follows spills a long queue.
     """
     links, again = (
         foreign_keys.AffectedConstraints(target, writer, changed, was_written=flag) for flag in (False, True)
     )
     if not again.concerned:
         return ""
+    if not pipe.plans.calls_routines:  # Trigger events cannot be stored.
+        queue = _queue(pipe)
+        pipe.function.spill_from_here_on(queue, pipe.spilled(spill_queue, queue))
+
     bind = partial(pipe.module.bind, hint="links")
     if not again.follows_moves:
         return bind(links)

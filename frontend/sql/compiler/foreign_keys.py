@@ -12,7 +12,8 @@ in the order of PostgreSQL's triggers: row by row, first as a parent and then as
 appended to the queue. A check is skipped if its row has been deleted in the meantime. Adjudication handles concurrent
 transactions: deleting the parent conflicts with the KEY SHARE check.
 
-The calls of AFTER triggers are in the same queue (`triggers.py`).
+The calls of AFTER triggers are in the same queue (`triggers.py`). Without triggers or other routines, the queue of an
+UPDATE or DELETE spills to disk beyond `work_mem`.
 """
 
 from __future__ import annotations
@@ -39,6 +40,7 @@ from frontend.sql.compiler.triggers import NO_ACTION, Event, EventQueue, Firing,
 from frontend.sql.executor import dml_errors, key_ranges, key_types
 from frontend.sql.executor.foreign_key_context import action_context
 from frontend.sql.executor.prefetching import BATCH_ITEMS, prefetch_keys, prefetch_ranges
+from frontend.sql.executor.spilled_queue import SpilledQueue
 from frontend.sql.partition_bounds import bounds_of
 from frontend.sql.plan import logical
 from frontend.sql.plan.required_privileges import check_functions
@@ -280,16 +282,20 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
     is_as_written = False
     items: Iterable[Work] = queue
     defer: Callable[[Any], None] = state.deferred.append
-    if type(queue) is not EventQueue:  # No routine has run.
+    prefetched = 0 if transaction.store.is_remote else DEPTH_MAX
+    first = 1
+    if type(queue) is list:  # No routine has run.
         is_as_written = len(queue) == 1 and queue[0][2] is None  # type: ignore[index]  # one inserted row
-    elif queue.is_shared:
-        return
+    elif isinstance(queue, SpilledQueue):  # Its rows do not count toward the limit, nor do those routed from them.
+        items, prefetched, first = _spilled_work(state, queue), DEPTH_MAX, -2 * queue.stored_count
     else:
+        assert isinstance(queue, EventQueue)
+        if queue.is_shared:
+            return
         items = rounds = _Rounds(queue, state.deferred)
         defer = rounds.defer
     parents = None if is_as_written else LockedParentCache()
-    prefetched = 0 if transaction.store.is_remote else DEPTH_MAX
-    for place, work in enumerate(items, 1):  # Actions append to the queue.
+    for place, work in enumerate(items, first):  # Actions append to the queue.
         if place > DEPTH_MAX:
             raise SqlError("54001", "foreign-key actions affect too many rows in one statement")
         if not isinstance(work, Event) and (routed := work[0].routed) is not None:
@@ -357,6 +363,15 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
                     _check_child_side(transaction, context, check, is_as_written)  # Hot path: no need to yield.
                 else:
                     parents.check(transaction, context, check)
+
+
+def _spilled_work(state: ExecutionState, queue: SpilledQueue) -> Iterator[Work]:
+    """Yield the entries of a spilled queue, after fetching from a remote store what their checks will read."""
+    transaction, context = state.transaction, state.context
+    for batch in queue.batches():
+        if transaction.store.is_remote:
+            prefetch_checks(transaction, context, _likely_checks(batch, state.constraints_deferred), context.catalog)
+        yield from batch
 
 
 def _defers_trigger(state: ExecutionState, constraint: Constraint) -> bool:

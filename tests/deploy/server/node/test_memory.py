@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import psycopg
@@ -21,6 +22,7 @@ import pytest
 
 from deploy.server.config import ConfigError, LimitSettings
 from deploy.server.node.memory import MEMORY_BYTES_MIN, SHARES, with_memory_shares
+from frontend.offload.watchdog import Watchdog
 from frontend.offload.worker_pool import WORKER_BYTES_MIN, WorkerPool
 from frontend.services.committer import Committer
 from frontend.services.plans.plan_cache import BoundedCache
@@ -66,6 +68,23 @@ def test_optional_work_gets_no_forked_worker_when_memory_is_short() -> None:
     assert workers.has_room(role=10)
     workers.free_bytes = lambda: WORKER_BYTES_MIN - 1
     assert not workers.has_room(role=10)
+
+
+def test_work_is_not_charged_for_memory_that_is_freed_again() -> None:
+    """A load fills buffers that other callbacks and threads empty, on a node whose caches have filled up before."""
+    free_mib = [200]
+    watchdog = Watchdog(None, free_bytes=lambda: free_mib[0] * MIB)
+    work: Any = SimpleNamespace(grown_bytes=0)
+
+    def charge(waiter: Any, taken_mib: int) -> object:
+        free_mib[0] -= taken_mib
+        return watchdog._charge(waiter)
+
+    charge(None, 140)
+    for _ in range(50):
+        assert charge(work, 10) is None
+        charge(None, -10)
+    assert [charge(work, 50) is None for _ in range(3)] == [True, True, False]
 
 
 def test_a_cache_evicts_by_size() -> None:
