@@ -76,6 +76,16 @@ class SqlError(BorealError):
         """Support pickling, for an error that is part of a forked worker's result."""
         return Exception.__new__, (type(self), self.message), vars(self)
 
+    @property
+    def is_soft(self) -> bool:
+        """Check whether the error of an input function only rejects the value, so that a statement may go on.
+
+        These are PostgreSQL's soft errors: bad data or syntax, violated constraints, unknown names and size limits. An
+        error that a domain's CHECK itself raises is not one.
+        """
+        is_rejection = self.sqlstate.startswith(("22", "23", "3F", "42", "54000")) and self.sqlstate != "42501"
+        return is_rejection and not (self.is_from_check or self.has_stack)
+
 
 class Interrupted(BaseException):
     """Carries an error that only a rollback may catch.

@@ -18,6 +18,7 @@ import pytest
 from hypothesis import HealthCheck, is_hypothesis_test, settings
 
 from journal import invariants
+from loadtest.postgresql import INSTALLED_LATER
 from storage import optimizations
 from tests.oracle import Oracle
 from tests.server import Server
@@ -114,6 +115,13 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
 def oracle() -> Iterator[Oracle]:
     """Yield one PostgreSQL 16 server for the whole test session."""
     with Oracle() as server:
+        yield server
+
+
+@pytest.fixture(scope="session")
+def oracle_18() -> Iterator[Oracle]:
+    """Yield one PostgreSQL 18 server for the whole test session, for the features that PostgreSQL 16 lacks."""
+    with Oracle(installed=INSTALLED_LATER) as server:
         yield server
 
 

@@ -43,6 +43,7 @@ WITHOUT_EFFECTS = frozenset({
     "pg_advisory_unlock_all", "pg_advisory_unlock_shared", "pg_listening_channels", "pg_trgm.set_limit", "set_config",
     "sys.current_session_id", "system_user", "inet_server_addr", "inet_server_port",
     "lo_close", "lo_get", "lo_lseek", "lo_lseek64", "lo_open", "lo_tell", "lo_tell64", "loread",
+    "has_largeobject_privilege",
     # The query that these run is checked when it is planned.
     "ts_rewrite", "ts_stat",
     # These bind a parameter's default in order to print it, and do not evaluate it.

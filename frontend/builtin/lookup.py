@@ -225,7 +225,7 @@ def index_calls_routine(catalog: Catalog, index: Index) -> bool:
 CHECK_DOMAINS = frozenset({
     "json_populate_record", "json_populate_recordset", "json_to_record", "json_to_recordset", "jsonb_populate_record",
     "jsonb_populate_recordset", "jsonb_to_record", "jsonb_to_recordset", "pg_input_error_info", "pg_input_is_valid",
-    "hstore.populate_record",
+    "jsonb_populate_record_valid", "hstore.populate_record",
 })  # fmt: skip
 """The built-in functions that call the input function of a type that their caller chooses."""
 

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 
 class NewerFunction(NamedTuple):
-    """A strict, non-variadic scalar function from a newer PostgreSQL release.
+    """A function from a newer PostgreSQL release.
 
     Attributes:
         release: The PostgreSQL major version that added it.
@@ -28,9 +28,19 @@ class NewerFunction(NamedTuple):
     result: str
     volatility: str = "i"
     argument_names: tuple[str, ...] = ()
+    strict: bool = True
+    kind: str = "f"  # "a" for an aggregate
 
 
 LATER_FUNCTIONS = (
+    NewerFunction(17, 4549, "unicode_version()", "text"),
+    NewerFunction(17, 6105, "unicode_assigned(text)", "bool"),
+    NewerFunction(17, 6315, "pg_basetype(regtype)", "regtype", "s"),
+    NewerFunction(17, 6317, "to_regtypemod(text)", "int4", "s"),
+    NewerFunction(17, 6334, "timezone(timestamptz)", "timestamp", "s"),
+    NewerFunction(17, 6335, "timezone(timestamp)", "timestamptz", "s"),
+    NewerFunction(17, 6336, "timezone(timetz)", "timetz", "s"),
+    NewerFunction(17, 6338, "jsonb_populate_record_valid(anyelement,jsonb)", "bool", "s", strict=False),
     NewerFunction(17, 6330, "to_bin(int4)", "text"),
     NewerFunction(17, 6331, "to_bin(int8)", "text"),
     NewerFunction(17, 6332, "to_oct(int4)", "text"),
@@ -49,6 +59,19 @@ LATER_FUNCTIONS = (
         ("transactional", "prefix", "message", "flush"),
     ),
     NewerFunction(18, 6364, "crc32(bytea)", "int8"),
+    NewerFunction(18, 6365, "crc32c(bytea)", "int8"),
+    NewerFunction(18, 6383, "gamma(float8)", "float8"),
+    NewerFunction(18, 6384, "lgamma(float8)", "float8"),
+    NewerFunction(18, 6373, "max(record)", "record", strict=False, kind="a"),
+    NewerFunction(18, 6374, "min(record)", "record", strict=False, kind="a"),
+    NewerFunction(18, 6395, "max(bytea)", "bytea", strict=False, kind="a"),
+    NewerFunction(18, 6396, "min(bytea)", "bytea", strict=False, kind="a"),
+    # These are stable in PostgreSQL. Here they read through the session, like the other functions for large objects.
+    NewerFunction(18, 6348, "has_largeobject_privilege(name,oid,text)", "bool", "v"),
+    NewerFunction(18, 6349, "has_largeobject_privilege(oid,text)", "bool", "v"),
+    NewerFunction(18, 6350, "has_largeobject_privilege(oid,oid,text)", "bool", "v"),
+    NewerFunction(18, 15512, "json_strip_nulls(json,bool)", "json", "i", ("target", "strip_in_arrays")),
+    NewerFunction(18, 15513, "jsonb_strip_nulls(jsonb,bool)", "jsonb", "i", ("target", "strip_in_arrays")),
     NewerFunction(18, 6381, "array_reverse(anyarray)", "anyarray"),
     NewerFunction(18, 6382, "reverse(bytea)", "bytea"),
     NewerFunction(18, 6388, "array_sort(anyarray)", "anyarray"),

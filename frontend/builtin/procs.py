@@ -303,7 +303,7 @@ def _operators() -> tuple[dict[int, Operator], dict[str, list[Operator]], dict[t
 def _aggregates() -> dict[int, Aggregate]:
     extended = [
         Aggregate(proc.oid, "n", 0, "-", "-", 0, proc.result_type, None)
-        for proc in chain.from_iterable(extension_procs().values())
+        for proc in chain(newer_procs(), *extension_procs().values())
         if proc.kind == "a"
     ]
     return {aggregate.oid: aggregate for aggregate in (*_rows("pg_aggregate.json", Aggregate), *extended)}

@@ -106,6 +106,17 @@ def check_date(value: int) -> int:
     raise SqlError("22008", "date out of range")
 
 
+INFINITE_INTERVALS = {1: Interval(2**31 - 1, 2**31 - 1, 2**63 - 1), -1: Interval(-(2**31), -(2**31), -(2**63))}
+"""infinity and -infinity, by sign. They are the extremes of every field, so they sort and are stored like others."""
+
+_INFINITY_SIGNS = {value: sign for sign, value in INFINITE_INTERVALS.items()}
+
+
+def infinity_sign(value: Interval) -> int:
+    """Return 1 for the interval infinity, -1 for -infinity, and 0 for a finite one."""
+    return _INFINITY_SIGNS.get(value, 0)
+
+
 def interval_out_of_range() -> SqlError:
     """Build the 22008 error for an overflow in interval arithmetic."""
     return SqlError("22008", "interval out of range")

@@ -17,10 +17,12 @@ from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.types.characters import integer_modifier
 from frontend.types.datetime import (
+    INFINITE_INTERVALS,
     MICROSECONDS_PER_HOUR,
     MICROSECONDS_PER_MINUTE,
     Interval,
     format_fraction,
+    infinity_sign,
     interval_out_of_range,
     round_microseconds,
 )
@@ -163,6 +165,8 @@ def parse_interval(text: str, typmod: int = -1, style: str = "postgres") -> Inte
     As in PostgreSQL, raises 22007 for invalid syntax and 22015 for a field that is out of range.
     """
     body = text.strip().lower()
+    if body.endswith("infinity") and (sign := body.removesuffix("infinity").lstrip("@ ").rstrip()) in ("", "+", "-"):
+        return INFINITE_INTERVALS[-1 if sign == "-" else 1]
     fields_range = typmod >> 16 & 0x7FFF if typmod >= 0 else FULL_RANGE
     try:
         if body.startswith("p") and not body[1:2].isspace():
@@ -333,6 +337,8 @@ def interval_fields(value: Interval) -> tuple[int, int, int, int, int, int, int]
 
 def format_interval(value: Interval, style: str = "postgres") -> str:
     """Format an interval in the given IntervalStyle."""
+    if sign := infinity_sign(value):
+        return "infinity" if sign > 0 else "-infinity"
     if style == "postgres":
         return _format_postgres(value)
     if style == "iso_8601":
@@ -473,7 +479,7 @@ def interval_typmod_out(typmod: int) -> str:
 
 def interval_typmod(value: Interval, typmod: int, explicit: bool) -> Interval:
     """Drop the fields smaller than the modifier's range, and round the seconds to its precision."""
-    if typmod < 0:
+    if typmod < 0 or infinity_sign(value):
         return value
     fields_range, precision = typmod >> 16 & 0x7FFF, typmod & 0xFFFF
     months, days, microseconds = value

@@ -18,7 +18,9 @@ from pathlib import Path
 from frontend.builtin.keywords import quote_identifier, quote_string
 from tests.compat.differential import Answer, Query, Side, parse_script
 
-_QUERY = re.compile(r"(SELECT|VALUES|TABLE|WITH|\(|(INSERT|UPDATE|DELETE)\b.*\bRETURNING)", re.IGNORECASE | re.DOTALL)
+_QUERY = re.compile(
+    r"(SELECT|VALUES|TABLE|WITH|\(|(INSERT|UPDATE|DELETE|MERGE)\b.*\bRETURNING)", re.IGNORECASE | re.DOTALL
+)
 _ROUTINE = re.compile(r"FUNCTION (\w+)", re.IGNORECASE)
 _WRITING_WORDS = ("INSERT", "UPDATE", "DELETE", "nextval", "setval")
 _NOT_REPEATABLE = re.compile(

@@ -138,6 +138,9 @@ REFUSED = [
     Refused("SELECT json_value('1', '$')", "42883", "function json_value does not exist"),
     Refused("SELECT JSON_VALUE('1', '$' RETURNING int)", "42601", 'syntax error at or near "JSON_VALUE"'),
     Refused("SELECT * FROM JSON_TABLE('1', '$' COLUMNS (a int))", "42601", 'syntax error at or near "JSON_TABLE"'),
+    Refused("DELETE FROM t RETURNING WITH (OLD AS o) o.s", "42601", 'syntax error at or near "WITH"'),
+    Refused("DELETE FROM t RETURNING old.s", "42P01", 'missing FROM-clause entry for table "old"'),
+    Refused("COPY t TO STDOUT (LOG_VERBOSITY silent)", "42601", 'option "log_verbosity" not recognized', False),
     Refused("SELECT to_tsvector('english', 'a')", "42704", 'text search configuration "english" does not exist'),
     Refused("SELECT sys.wait_for_job(s) FROM t WHERE false", "42809", "sys.wait_for_job(text) is a procedure"),
     # Tables

@@ -28,6 +28,7 @@ from frontend.locks.table import LockConflict
 from frontend.offload.offloadable import run_offloadable
 from frontend.offload.tasks import COPY_WAIT, TICK, Signal
 from frontend.services.plans.plan_cache import NO_ARGUMENTS
+from frontend.session.commands.copy_errors import ERROR_OPTIONS, SkippedRows, skipped_rows
 from frontend.session.commands.results import end_retries
 from frontend.session.state import as_of
 from frontend.session.state.copy_input import CopyInput
@@ -75,15 +76,17 @@ from frontend.types.column_codecs import (
 )
 from frontend.types.encodings import IncrementalRecoder, Recoder, binary_recoder, find_encoding, recoder_for
 from frontend.types.registry import binary_decoder, binary_encoder, is_short, type_by_oid
+from frontend.types.user_types import checked_in_domain
 from frontend.wire.client_encoding import copy_data_to_client
 from frontend.wire.codec import messages
 from frontend.wire.codec.copy_in import COPY_DEFAULT, ColumnRows, Decoder, Row, make_decoder
 from frontend.wire.codec.copy_options import CopyOptions
 from frontend.wire.codec.copy_out import BinaryEncoder, make_text_encoder
 from frontend.wire.codec.row_encoder import add_field
-from storage.catalog.objects import AnyView, MaterializedView, Table, View, is_temporary
+from storage.catalog.objects import AnyView, Domain, MaterializedView, Table, View, is_temporary
 from storage.catalog.objects import Column as TableColumn
 from storage.catalog.objects import Sequence as CatalogSequence
+from storage.catalog.type_oids import element_of
 from storage.encoding.keys import prefix, successor
 from storage.encoding.rows import columns_decoder
 from storage.optimizations import ENABLED
@@ -109,9 +112,10 @@ def run(client: Client, node: ast.Copy) -> Generator[Signal, None, bytes]:
         raise unsupported(
             f"COPY to or from {what} on the server", hint="Use COPY … FROM STDIN or TO STDOUT, or psql's \\copy."
         )
+    skipping = skipped_rows(client.context, node.options, is_from=node.from_)
     if node.from_:
         client.block.settle()  # It cannot be retried if it refers to a row that is in flight.
-        count = yield from _copy_in(client, node)
+        count = yield from _copy_in(client, node, skipping)
     else:
         count = yield from _copy_out(client, node)
     return messages.command_complete(f"COPY {count}")
@@ -146,9 +150,12 @@ def _options(
             values[name] = boolean_option(name, value)
         elif name == "encoding":
             values[name] = _encoding(str(value), option.position)
+        elif name in ERROR_OPTIONS:  # `skipped_rows` reads these.
+            values[name] = value
         else:
             raise SqlError("42601", f'option "{option.name}" not recognized', position=option.position or None)
-    values.pop("freeze", None)
+    for name in ("freeze", *ERROR_OPTIONS):
+        values.pop(name, None)
     encoding = values.pop("encoding", None) or client_encoding
     return CopyOptions(**values).resolved(copy_from=node.from_), recoder_for(encoding)
 
@@ -270,7 +277,7 @@ def _prepared(
     return options, recoder, decoder, inserter
 
 
-def _copy_in(client: Client, node: ast.Copy) -> Generator[Signal, None, int]:
+def _copy_in(client: Client, node: ast.Copy, skipping: SkippedRows | None) -> Generator[Signal, None, int]:
     transaction = client.block.current()
     options, recoder, decoder, inserter = yield from client.runner.execute(lambda: _prepared(client, node))
     if client.block.statement.is_alone and inserter.writes_columns and not is_temporary(inserter.table.oid):
@@ -302,7 +309,10 @@ def _copy_in(client: Client, node: ast.Copy) -> Generator[Signal, None, int]:
             raise
         has_large = fed_bytes > VALUE_BYTES_MAX and any(map(inserter.is_large, rows))
         for start in range(0, len(rows), 1 if has_large else ROWS_PER_YIELD):
-            if has_large and inserter.is_large(rows[start]):
+            if skipping is not None:
+                batch = rows[start : start + (1 if has_large else ROWS_PER_YIELD)]
+                yield from inserter.insert_valid(batch, decoder, start, skipping)
+            elif has_large and inserter.is_large(rows[start]):
                 yield from inserter.insert_large(rows[start], decoder, start)
             else:
                 yield from inserter.insert(rows[start : start + (1 if has_large else ROWS_PER_YIELD)], decoder, start)
@@ -315,6 +325,9 @@ def _copy_in(client: Client, node: ast.Copy) -> Generator[Signal, None, int]:
             recoded.failure.context = decoder.error_context(inserter.table.name)
             raise recoded.failure
     client.copy_input = None
+    if skipping is not None:
+        skipping.report()
+        count -= skipping.count
     with inserter.using_tables():
         yield from inserter.finish()
     transaction.results_sent = True  # the input has been consumed, so the statement cannot be retried
@@ -448,6 +461,55 @@ class _Inserter:
         for number, fields in enumerate(rows, start):
             row = self._read(fields, decoder, number)
             yield from self._with_lock_wait(partial(self._store, fields, row, decoder, number))
+
+    def insert_valid(
+        self, rows: Sequence[Row], decoder: Decoder[Row], start: int, skipping: SkippedRows
+    ) -> Generator[Signal]:
+        """Insert the rows whose fields can be converted, and pass the others to `skipping`.
+
+        Each field is converted twice, so that the rows between two bad ones can take the ordinary path together.
+        """
+        if len(rows) == 1 and self.is_large(rows[0]):
+
+            def check() -> Generator[Signal, None, str | None]:
+                yield TICK
+                return self._rejection(rows[0], decoder, start)
+
+            if (location := (yield from run_offloadable(self._client, check(), immediately=True))) is None:
+                yield from self.insert_large(rows[0], decoder, start)
+            else:
+                skipping.skip(self.table.name, location)
+            return
+
+        first = 0
+        for place, fields in enumerate(rows):
+            if (location := self._rejection(fields, decoder, start + place)) is not None:
+                if first < place:
+                    yield from self.insert(rows[first:place], decoder, start + first)
+                skipping.skip(self.table.name, location)
+                first = place + 1
+        if first < len(rows):
+            yield from self.insert(rows[first:], decoder, start + first)
+
+    def _rejection(self, fields: Row, decoder: Decoder[Row], number: int) -> str | None:
+        """Return the CONTEXT line of the first field that its type rejects, or None if there is none."""
+        context = self._client.context
+        for field, column, convert, fit in zip(fields, self.columns, self._convert, self._fit, strict=True):
+            try:
+                if field is None:
+                    if isinstance(context.catalog.user_type(column.type), Domain) and not element_of(column.type):
+                        checked_in_domain(column.type, None, context)
+                elif field is not COPY_DEFAULT:
+                    value = convert(field)
+                    if fit is not None:
+                        fit(value)
+            except SqlError as error:
+                location = decoder.error_context(self.table.name, number, column.name, field)
+                if error.is_soft:
+                    return location
+                error.context = location
+                raise
+        return None
 
     def _store_all(self, rows: Sequence[Row], decoder: Decoder[Row], start: int) -> None:
         for number, fields in enumerate(rows, start):
@@ -760,10 +822,8 @@ def _copy_out(client: Client, node: ast.Copy) -> Generator[Signal, None, int]:
 def _copy_rows(client: Client, node: ast.Copy, query: ast.Statement) -> Generator[Signal, None, int]:
     """Plan the query of COPY … TO, send its rows, and return the row count."""
     planned = client.services.planner.plan_inner(client.context, query, NO_ARGUMENTS)
-    if isinstance(planned.bound.plan, Merge):
-        raise SqlError("0A000", "MERGE not supported in COPY")
     columns = planned.columns
-    if not columns and isinstance(planned.bound.plan, Insert | Update | Delete):
+    if not columns and isinstance(planned.bound.plan, Insert | Update | Delete | Merge):
         raise SqlError("0A000", "COPY query must have a RETURNING clause")
     names = [column.name for column in columns]
     target = (

@@ -147,8 +147,8 @@ def bind_statement(binding: StatementBinding, statement: ast.Statement) -> logic
         else:
             command = "DELETE"
     elif isinstance(statement, ast.Merge):
-        command, columns = "MERGE", ()
         plan = bind_merge(binding, statement)
+        command, columns = "MERGE", plan.columns
     else:
         raise unsupported(type(statement).__name__.upper(), position=statement.position)
     if binding.needs_plan_checks:

@@ -117,13 +117,8 @@ def bind_any_call(
             if field is not None:
                 _note_cast_call(binding, position, 0)
                 return field
-        if is_plain and not argument_names and (made := construct(binding, names, arguments, node.variadic, position)):
+        if is_plain and not argument_names and (made := _without_proc(query, names, arguments, node)):
             return made
-        if is_plain and len(names) == 1 and not (argument_names or node.variadic):
-            from frontend.sql.binder.json_queries import bind_plain_call
-
-            if (special := bind_plain_call(query, name, arguments, position)) is not None:
-                return special
         raise missing_function(binding, node.names, given, argument_names, position)
 
     # The function's kind decides which clauses the call may have, and which node it becomes.
@@ -480,3 +475,28 @@ def level_of(query: Query, parts: object) -> Query:
         if owner is not None and owner.depth <= query.depth and (best is None or owner.depth > best.depth):
             best = owner
     return best if best is not None else query
+
+
+def _without_proc(
+    query: Query, names: Sequence[str], arguments: Sequence[logical.Expression], node: ast.FunctionCall
+) -> logical.Expression | None:
+    """Bind a call that pg_proc lacks: a type's constructor, merge_action() or an SQL/JSON function. Else give None."""
+    from frontend.sql.binder.json_queries import bind_plain_call
+
+    made = construct(query.binding, names, arguments, node.variadic, node.position)
+    if made is not None or len(names) > 1 or node.variadic:
+        return made
+    if names[0] == "merge_action" and not arguments:
+        return _merge_action(query, node.position)
+    return bind_plain_call(query, names[0], arguments, node.position)
+
+
+def _merge_action(query: Query, position: int) -> logical.Expression:
+    """Bind merge_action(), which is also allowed in a subquery of RETURNING."""
+    level: Query | None = query
+    while level is not None:
+        if level.merge_action is not None:
+            return reference(level.merge_action, position)
+        level = level.parent
+    message = "MERGE_ACTION() can only be used in the RETURNING list of a MERGE command"
+    raise SqlError("42601", message, position=position)

@@ -73,6 +73,7 @@ def _bind_entry(query: Query, entry: CommonTableEntry) -> None:
 def _bind_plain(query: Query, entry: CommonTableEntry) -> None:
     """Bind a WITH query that does not refer to itself."""
     from frontend.sql.binder.dml import bind_modification
+    from frontend.sql.binder.merge import bind_merge
     from frontend.sql.binder.queries import bind_query
 
     table = entry.node
@@ -88,8 +89,10 @@ def _bind_plain(query: Query, entry: CommonTableEntry) -> None:
         modifies = True
         entry.returning = bool(table.query.returning)
     else:
-        what = type(table.query).__name__.upper()
-        raise SqlError("0A000", f"{what} not supported in WITH query", position=table.position)
+        assert isinstance(table.query, ast.Merge)
+        plan = bind_merge(binding, table.query, query)
+        modifies = True
+        entry.returning = bool(table.query.returning)
     _finish_entry(query, entry, plan.columns)
     entry.definition = logical.CteDefinition(
         id=entry.id, name=entry.name, plan=plan, materialized=table.materialized, modifies=modifies

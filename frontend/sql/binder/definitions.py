@@ -466,6 +466,8 @@ def replace_node(parents: Iterable[ast.Node], old: ast.Node, new: ast.Node) -> N
 
 def from_items(node: ast.Node) -> list[ast.FromItem]:
     """Return the FROM or USING list of a statement, or [] for other nodes."""
+    if isinstance(node, ast.Merge):
+        return [node.source]
     return node.using if isinstance(node, ast.Delete) else getattr(node, "from_", [])
 
 

@@ -22,6 +22,7 @@ from frontend.sql.binder.on_conflict import bind_on_conflict
 from frontend.sql.binder.operations import call_by_name
 from frontend.sql.binder.queries import Body, add_sets, bind_query, projected
 from frontend.sql.binder.row_security import conflict_checks, row_checks
+from frontend.sql.binder.row_versions import WrittenRelation, add_old_and_new, view_over_row
 from frontend.sql.binder.scopes import (
     NamespaceItem,
     RowSource,
@@ -132,11 +133,8 @@ class InsertBinding:
         return _written_name(self.node.relation, self.node.alias), self.schema if self.node.alias is None else None
 
     def _view_over(self, view: View, ids: tuple[int, ...], name: str, schema: str | None) -> WrittenView:
-        def table_row(table: Table, alias: str, above: RequiredPrivileges) -> NamespaceItem:
-            privileges = self.binding.require(table, "", self.query, above)
-            return row_namespace(self.query, alias, table.columns, by_number(table, ids), None, table, privileges)
-
-        return view_target(self.query, view, name, schema, "INSERT", ids, table_row, self.privileges)
+        target = WrittenRelation(self.table, view, "INSERT", self.privileges)
+        return view_over_row(self.query, target, ids, name, schema)
 
     def _row_item(self, ids: tuple[int, ...], is_excluded: bool) -> NamespaceItem:
         """Return the target's columns over the row with these column ids."""
@@ -274,7 +272,12 @@ class InsertBinding:
             if isinstance(item.source, RowSource):
                 item.source.xmax = xmax
         partition_id = partition_column(query, self.table, query.namespace[0].source)
-        columns, returning = bind_returning(query, node.returning, self.view, self.written)
+        columns: tuple[logical.Column, ...] = ()
+        returning: tuple[logical.Expression, ...] = ()
+        if node.returning:
+            relation = WrittenRelation(self.table, self.view, "INSERT", self.privileges)
+            target = replace(target, versions=add_old_and_new(query, node, relation))
+            columns, returning = bind_returning(query, node.returning, self.view, self.written)
 
         # The policies come last, because SELECT policies apply too if the clauses above read a column.
         privileges = self.privileges if self.written is None else self.written.levels[-1][0]
@@ -484,8 +487,8 @@ def _is_general(select: ast.Select) -> bool:
 
 
 @dataclass(slots=True)
-class _Target:
-    """The target of an UPDATE or DELETE."""
+class ScannedTarget:
+    """The target of an UPDATE, DELETE or MERGE."""
 
     table: Table
     source: TableSource
@@ -495,9 +498,9 @@ class _Target:
     written: WrittenView | None = None
 
 
-def _bind_target_item(query: Query, item: ast.TableItem, command: str) -> _Target:
+def bind_target_item(query: Query, item: ast.TableItem, command: str, privilege_codes: str) -> ScannedTarget:
+    """Bind the scanned target of a statement, and add it to the namespace. Require these privileges on it."""
     relation, schema = find_target(query.binding, item.relation, command)
-    privilege_codes = "w" if command == "UPDATE" else "d"
     alias = _written_name(item.relation, item.alias)
     shown_schema = schema if item.alias is None else None
     if isinstance(relation, Table):
@@ -507,7 +510,7 @@ def _bind_target_item(query: Query, item: ast.TableItem, command: str) -> _Targe
         source.is_only = item.only
         set_lateral(names, True, False)
         query.namespace.extend(names)
-        return _Target(relation, source, row_ids, source.privileges)
+        return ScannedTarget(relation, source, row_ids, source.privileges)
     table = base_table(query.binding, relation, command)
     row_ids = new_row_ids(query, table)
     privileges = query.binding.require(relation, privilege_codes, query)
@@ -521,11 +524,11 @@ def _bind_target_item(query: Query, item: ast.TableItem, command: str) -> _Targe
     written = view_target(query, relation, alias, shown_schema, command, row_ids, make, privileges)
     set_lateral([written.item], True, False)
     query.namespace.append(written.item)
-    return _Target(table, made[0], row_ids, privileges, relation, written)
+    return ScannedTarget(table, made[0], row_ids, privileges, relation, written)
 
 
 def _bind_sources(
-    query: Query, target: _Target, items: Sequence[ast.FromItem], where: ast.Expression | None
+    query: Query, target: ScannedTarget, items: Sequence[ast.FromItem], where: ast.Expression | None
 ) -> tuple[list[Source], logical.Expression | None]:
     target_names = list(query.namespace)
     query.namespace = []
@@ -541,8 +544,18 @@ def _bind_sources(
     return [target.source, *sources], condition
 
 
+def _returned(
+    query: Query, node: ast.Update | ast.Delete, target: ScannedTarget, command: str
+) -> tuple[tuple[logical.Column, ...], tuple[logical.Expression, ...], tuple[logical.RowVersion, ...]]:
+    """Bind the RETURNING clause, if there is one, and return (columns, expressions, the rows OLD and NEW)."""
+    if not node.returning:
+        return (), (), ()
+    versions = add_old_and_new(query, node, WrittenRelation(target.table, target.view, command, target.privileges))
+    return *bind_returning(query, node.returning, target.view, target.written), versions
+
+
 def _bind_update(query: Query, node: ast.Update) -> logical.Plan:
-    target = _bind_target_item(query, node.target, "UPDATE")
+    target = bind_target_item(query, node.target, "UPDATE", "w")
     source = target.source
     sources, condition = _bind_sources(query, target, node.from_, node.where)
     row_item = query.namespace[0]
@@ -558,7 +571,7 @@ def _bind_update(query: Query, node: ast.Update) -> logical.Plan:
     source.close()
     source.written_xmax = logical.Constant(type=oids.XID, value=0)  # the new row version has not been deleted
     partition_id = partition_column(query, target.table, source)
-    columns, returning = bind_returning(query, node.returning, target.view, target.written)
+    columns, returning, versions = _returned(query, node, target, "UPDATE")
     plan = join_sources(sources, condition)
     if assigned.records:
         # Evaluate the subquery of (a, b) = (SELECT …) once per row.
@@ -578,7 +591,9 @@ def _bind_update(query: Query, node: ast.Update) -> logical.Plan:
     policies = row_checks(query, source.privileges, target.row_ids, "w")
     return logical.Update(
         columns=columns,
-        target=replace(write_target, policies=policies, partition_id=partition_id, view_checks=view_checks),
+        target=replace(
+            write_target, policies=policies, partition_id=partition_id, view_checks=view_checks, versions=versions
+        ),
         source=plan,
         key_id=key.id,
         row_id=row.id,
@@ -589,18 +604,19 @@ def _bind_update(query: Query, node: ast.Update) -> logical.Plan:
 
 
 def _bind_delete(query: Query, node: ast.Delete) -> logical.Plan:
-    target = _bind_target_item(query, node.target, "DELETE")
+    target = bind_target_item(query, node.target, "DELETE", "d")
     source = target.source
     sources, condition = _bind_sources(query, target, node.using, node.where)
     key = source.use(logical.ROW_KEY)
     row = source.use(logical.WHOLE_ROW)
     this_transaction = call_by_name(query.binding, "pg_current_xact_id", (), [])
     source.written_xmax = call_by_name(query.binding, "xid", (oids.XID8,), [this_transaction])
-    columns, returning = bind_returning(query, node.returning, target.view, target.written)
+    columns, returning, versions = _returned(query, node, target, "DELETE")
     source.close()
+    write_target = bind_target(query.binding, target.table, target.row_ids, ("DELETE",), source.is_only)
     return logical.Delete(
         columns=columns,
-        target=bind_target(query.binding, target.table, target.row_ids, ("DELETE",), source.is_only),
+        target=replace(write_target, versions=versions) if versions else write_target,
         source=join_sources(sources, condition),
         key_id=key.id,
         row_id=row.id,

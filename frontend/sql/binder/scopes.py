@@ -403,7 +403,7 @@ class RowSource(Source):
         self.by_number = {column.number: column for column in columns}
 
     def column_name(self, attribute: int) -> str:
-        return self.by_number[attribute].name
+        return self.by_number[attribute].name if attribute else "*"
 
     def origin(self, attribute: int) -> tuple[int, int]:
         return (self.table_oid, attribute) if self.table_oid else (0, 0)
@@ -704,7 +704,7 @@ def whole_row(query: Query, item: NamespaceItem, position: int) -> logical.Expre
     missing: logical.Expression
     if isinstance(source, TableSource):
         missing = logical.NullTest(type=oids.BOOL, operand=reference(source.use(logical.TABLEOID)), negated=False)
-    elif isinstance(source, PlanSource | JoinSource):
+    elif isinstance(source, PlanSource | JoinSource | RowSource):
         missing = logical.NullTest(type=oids.BOOL, operand=reference(source.match_marker()), negated=False)
     else:  # a real row of a virtual relation is never entirely NULL
         missing = logical.NullTest(type=oids.BOOL, operand=row, negated=False, row=True)

@@ -334,7 +334,7 @@ class StatementBinding:
         self.functions.add(proc.oid)
         if proc.volatility == "v":
             self.volatile = True
-            self.calls_routines |= proc.source.startswith("be_lo")  # the functions for large objects
+            self.calls_routines |= proc.source.startswith(("be_lo", "has_largeobject"))  # for large objects
         if is_routine(proc.oid) or proc.source in _RUN_QUERIES:
             self.calls_routines = True
         elif proc.name in CHECK_DOMAINS:
@@ -594,6 +594,7 @@ class Query:
     aggregate_position = 0
     inside_set_returning: str | None = None
     single_row_insert = False
+    merge_action: logical.Column | None = None  # set while the RETURNING list of a MERGE is bound
 
     def __init__(self, binding: StatementBinding, parent: Query | None = None) -> None:
         self.binding = binding

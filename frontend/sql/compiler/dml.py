@@ -25,6 +25,7 @@ from frontend.evaluation.trigger_data import Operation
 from frontend.locks import table as locks
 from frontend.sql.compiler import bulk_foreign_keys, foreign_keys
 from frontend.sql.compiler.codegen import Binding, Function, Scope, row_bindings
+from frontend.sql.compiler.expressions import is_none
 from frontend.sql.compiler.pipeline import Consume, Derived, Needed, Pipeline
 from frontend.sql.compiler.row_writer import RowWriter, check_option_violation, row_writer, with_generated
 from frontend.sql.compiler.subquery_lookups import with_lookups
@@ -216,9 +217,29 @@ def _with_written_row(pipe: Pipeline, target: logical.WriteTarget, scope: Scope,
     return inner
 
 
-def _returned(pipe: Pipeline, node: Any, scope: Scope, row: str, consume: Consume) -> None:
-    """Emit the RETURNING expressions over the written row, followed by the consumer's code."""
-    inner = _with_written_row(pipe, node.target, scope, row)
+def _version_bindings(pipe: Pipeline, target: logical.WriteTarget, version: logical.RowVersion, row: str) -> Scope:
+    """Return the columns of a version of the row. `row` is "None", or a local that may be None."""
+    values = {identity: f"{row}[{place}]" for place, identity in enumerate(version.ids) if identity}
+    values[version.marker_id], values[version.table_id] = "True", str(target.table.oid)
+    if target.keys:
+        values[version.table_id] = f"{pipe.module.bind(row_writer(target), 'writer')}.partition_oid({row}, context)"
+    return {
+        identity: Binding("None" if row == "None" else f"(None if {row} is None else {code})", True)
+        for identity, code in values.items()
+    }
+
+
+def _returned(pipe: Pipeline, node: Any, scope: Scope, old: str, new: str, consume: Consume) -> None:
+    """Emit the RETURNING expressions for a change from the row `old` to `new`, followed by the consumer's code."""
+    row = old if new == "None" else new
+    if isinstance(node, logical.Merge):  # Only the action that has run tells which rows exist.
+        row, inner = pipe.function.local(f"{old} if {new} is None else {new}", "written"), dict(scope)
+    else:
+        inner = _with_written_row(pipe, node.target, scope, row)
+    for version in node.target.versions:
+        rows = {"old": old, "new": new, "written": row}
+        inner |= _version_bindings(pipe, node.target, version, rows[version.kind])
+
     found = dict(scope)
     for column, expression in zip(node.columns, node.returning, strict=True):
         binding = pipe.value(expression, inner)
@@ -329,7 +350,7 @@ def produce_insert(pipe: Pipeline, node: logical.Insert, scope: Scope, needed: N
         _check_views(pipe, node.target, scope, row)
         function.line("processed += 1")
         if node.columns:
-            _returned(pipe, node, {**scope, node.xmax_id: Binding("0", False)}, row, consume)
+            _returned(pipe, node, {**scope, node.xmax_id: Binding("0", False)}, "None", row, consume)
 
     many = _may_store_batches(pipe, node)
     # Bulk checks assume that the new rows remain, but foreign key actions of another modification could delete them.
@@ -470,6 +491,7 @@ def _insert_on_conflict(
         if links:
             function.line(f"{_queue(pipe)}.append(({links}, key, None, {row}))")
         inserting.after_row("None", row, links)
+    old = "None"
     if conflict.assignments is not None:
         with function.block("else:"):
             old, new = module.fresh("old"), module.fresh("new")
@@ -511,7 +533,9 @@ def _insert_on_conflict(
         if node.columns:
             # An inserted row is the proposed row object itself; an updated row is a different object.
             xmax = Binding(f"(0 if {written} is {row} else transaction.txid & 0xFFFFFFFF or 1)", False)
-            _returned(pipe, node, {**scope, node.xmax_id: xmax}, written, consume)
+            if node.target.versions:
+                old = function.local(f"None if {written} is {row} else {old}", "old")
+            _returned(pipe, node, {**scope, node.xmax_id: xmax}, old, written, consume)
 
 
 def _links(
@@ -574,7 +598,7 @@ def produce_update(pipe: Pipeline, node: logical.Update, scope: Scope, needed: N
         _check_views(pipe, node.target, inner, new)
         function.line("processed += 1")
         if node.columns:
-            _returned(pipe, node, inner, new, consume)
+            _returned(pipe, node, inner, old, new, consume)
 
     used = frozenset(
         {node.key_id, node.row_id, *references((node.assignments, node.returning, node.target.view_checks))}
@@ -633,7 +657,7 @@ def produce_delete(pipe: Pipeline, node: logical.Delete, scope: Scope, needed: N
             triggers.after_row(old, "None", links)
             function.line("processed += 1")
             if node.columns:
-                _returned(pipe, node, inner, old, consume)
+                _returned(pipe, node, inner, old, "None", consume)
 
     pipe.produce(node.source, scope, {node.key_id, node.row_id, *references(node.returning)}, each)
     triggers.end()
@@ -662,7 +686,7 @@ def _produce_instead(
             _check_views(pipe, node.target, inner, new)
             function.line("processed += 1")
             if node.columns:
-                _returned(pipe, node, inner, old if new == "None" else new, consume)
+                _returned(pipe, node, inner, old, new, consume)
 
     function.line("processed = 0")
     if isinstance(node, logical.Insert):
@@ -702,7 +726,9 @@ def produce_merge(pipe: Pipeline, node: logical.Merge, scope: Scope, needed: Nee
     function.need("transaction")
     function.need("context")
     row_ids = frozenset([identity for identity in node.target.row_ids if identity])
-    used = (references(node.actions) - row_ids) & produced_columns(node.source)
+    used = (references((node.actions, node.returning, node.target.view_checks)) - row_ids) & produced_columns(
+        node.source
+    )
 
     assigned = _assigned([pair for action in node.actions for pair in action.assignments])
     operations: tuple[Operation, ...] = ("INSERT", "UPDATE", "DELETE")
@@ -711,26 +737,40 @@ def produce_merge(pipe: Pipeline, node: logical.Merge, scope: Scope, needed: Nee
         for operation in operations
         if any(action.kind == operation.lower() for action in node.actions)
     }
-    if "insert" in triggers:
+    is_view = isinstance(node.target.table, logical.ViewTarget)
+    if "insert" in triggers and not is_view:
         function.line("transaction.guard_inserts()")
 
     def each(inner: Scope) -> None:
         actions = _MergeActions(pipe, node, inner, triggers)
         # The source is already joined to the target. A row without a target key is NOT MATCHED.
         function.line(f"{actions.key} = {inner[node.key_id].code}; {actions.old} = {inner[node.row_id].code}")
+        if node.columns:
+            function.line(f"{actions.done} = {actions.new} = None")
         with function.block(f"if {actions.key} is None:"):
-            actions.write([action for action in node.actions if not action.matched])
+            if node.columns:
+                function.line(f"{actions.old} = None")
+            actions.write([action for action in node.actions if not (action.matched or action.by_source)])
+        if node.marker_id:
+            with function.block(f"elif {is_none(inner[node.marker_id].code)}:"):
+                actions.write([action for action in node.actions if action.by_source])
         with function.block("else:"):
             actions.write([action for action in node.actions if action.matched])
 
+        if node.columns:
+            with function.block(f"if {actions.done} is not None:"):
+                done = {node.target.versions[0].action_id: Binding(actions.done, False)}
+                _returned(pipe, node, inner | done, actions.old, actions.new, consume)
+
     function.line("processed = 0")
-    used |= {node.key_id, node.row_id}
+    used |= {node.key_id, node.row_id, node.marker_id} - {0}
 
     # With remote storage, the key checks of the rows to insert are fetched in batches. That takes a guess of each new
     # row, from the values that are safe to compute twice. A matched row inserts nothing.
-    writer = row_writer(node.target)
     insert = next((action for action in node.actions if action.kind == "insert"), None)
-    if pipe.may_compute_ahead(node.source, node.actions) and writer.checked_keys() and insert is not None:
+    later = node.actions, node.returning, node.target.view_checks
+    is_ahead = not is_view and pipe.may_compute_ahead(node.source, later)
+    if is_ahead and insert is not None and (writer := row_writer(node.target)).checked_keys():
         values = tuple([value if is_repeatable(value) else None for value in insert.values])
 
         def guess(ahead: Pipeline, inner: Scope) -> str:
@@ -751,7 +791,10 @@ def produce_merge(pipe: Pipeline, node: logical.Merge, scope: Scope, needed: Nee
 
 
 class _MergeActions:
-    """Code generator for the WHEN clauses applied to one row. `scope` holds the source's columns."""
+    """Code generator for the WHEN clauses applied to one row. `scope` holds the source's columns.
+
+    For RETURNING, an action that has changed a row leaves its name in the local `done`.
+    """
 
     def __init__(self, pipe: Pipeline, node: logical.Merge, scope: Scope, triggers: dict[str, _TriggerCode]) -> None:
         self.pipe = pipe
@@ -759,10 +802,14 @@ class _MergeActions:
         self.function = pipe.function
         self.node = node
         self.target = node.target
-        self.writer = row_writer(node.target)
         self.scope = scope
-        self.key, self.old, self.new = [pipe.module.fresh(name) for name in ("key", "old", "new")]
+        self.key, self.old, self.new, self.done = [pipe.module.fresh(name) for name in ("key", "old", "new", "done")]
         self.matched = scope | row_bindings(self.old, node.target.row_ids)
+
+    @property
+    def writer(self) -> RowWriter:
+        """Return the writer of the target, which must be a table."""
+        return row_writer(self.target)
 
     def write(self, actions: Sequence[logical.MergeAction]) -> None:
         """Emit nested conditionals that run the first of `actions` whose condition holds."""
@@ -773,7 +820,7 @@ class _MergeActions:
         if action.condition is None:
             self._act(action)
             return
-        scope = self.matched if action.matched else self.scope
+        scope = self.matched if action.matched or action.by_source else self.scope
         with self.function.block(f"if {self.pipe.test(action.condition, scope)}:"):
             self._act(action)
         with self.function.block("else:"):
@@ -782,10 +829,39 @@ class _MergeActions:
     def _act(self, action: logical.MergeAction) -> None:
         if action.kind == "nothing":
             self.function.line("pass")
+        elif isinstance(self.target.table, logical.ViewTarget):
+            self._instead(action)
         elif action.kind == "insert":
             self._insert(action)
         else:
             self._change(action)
+
+    def _finish(self, action: logical.MergeAction) -> None:
+        """Emit what follows the change of a row."""
+        if action.kind != "delete":
+            _check_views(self.pipe, self.target, self.scope, self.new)
+        self.function.line("processed += 1")
+        if self.node.columns:
+            self.function.line(f"{self.done} = {action.kind.upper()!r}")
+
+    def _assign(self, action: logical.MergeAction) -> None:
+        scope = dict(self.matched)
+        for column, record in action.records:
+            scope[column.id] = Binding(self.function.local(self.pipe.code(record, scope), "record"))
+        _assign(self.pipe, action.assignments, scope, self.old, self.new)
+
+    def _instead(self, action: logical.MergeAction) -> None:
+        """Emit an action on a view, whose INSTEAD OF triggers take the place of the write."""
+        old = "None" if action.kind == "insert" else self.old
+        new = "None" if action.kind == "delete" else self.new
+        if action.kind == "insert":
+            self.function.line(f"{new} = {new_row_code(self.pipe, action.values, self.scope)}")
+        else:
+            self.function.line(f"{old} = [*{old}]")
+        if action.kind == "update":
+            self._assign(action)
+        with self.triggers[action.kind].before_row("None", old, new):
+            self._finish(action)
 
     def _insert(self, action: logical.MergeAction) -> None:
         function, module, new = self.function, self.pipe.module, self.new
@@ -798,7 +874,7 @@ class _MergeActions:
                 stored = f"{_queue(self.pipe)}.append(({links}, {stored}, None, {new}))"
             function.line(stored)
             self.triggers["insert"].after_row("None", new, self.target.checked_later)
-            function.line("processed += 1")
+            self._finish(action)
 
     def _change(self, action: logical.MergeAction) -> None:
         """Emit the UPDATE or DELETE of the matched row."""
@@ -813,10 +889,7 @@ class _MergeActions:
             stored = f"{module.bind(self.writer.delete, 'delete')}(transaction, {key}, {old}, context)"
             queued = f"{key}, {old}, None"
         else:
-            scope = dict(self.matched)
-            for column, record in action.records:
-                scope[column.id] = Binding(function.local(pipe.code(record, scope), "record"))
-            _assign(pipe, action.assignments, scope, old, new)
+            self._assign(action)
             changed = triggers.changed if self.target.has_triggers else _assigned(action.assignments)
             update = module.bind(self.writer.updater(changed), "update")
             stored = f"new_key = {update}(transaction, {key}, {old}, {new}, context)"
@@ -829,7 +902,7 @@ class _MergeActions:
             if links:
                 function.line(f"{_queue(pipe)}.append(({links}, {queued}))")
             triggers.after_row(old, new, links)
-            function.line("processed += 1")
+            self._finish(action)
 
 
 PRODUCERS: dict[type, Any] = {

@@ -468,8 +468,8 @@ class ExpressionDeparser:
         if node.syntax == "is normalized":
             form = arguments[1] if len(arguments) > 1 else None
             return f"({closed[0]} IS {f'{form.value} ' if isinstance(form, ast.Constant) else ''}NORMALIZED)"
-        if node.syntax == "at time zone":  # timezone(zone, value)
-            return f"({closed[1]} AT TIME ZONE {closed[0]})"
+        if node.syntax == "at time zone":  # timezone([zone,] value)
+            return f"({closed[1]} AT TIME ZONE {closed[0]})" if closed[1:] else f"({closed[0]} AT LOCAL)"
         if node.syntax == "overlaps":
             return f"(({text[0]}, {text[1]}) OVERLAPS ({text[2]}, {text[3]}))"
         if node.syntax == "collation for":

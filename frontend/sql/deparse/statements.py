@@ -250,16 +250,16 @@ class Deparser(ExpressionDeparser):
             text = f"UPDATE {self._modified_table(statement.target)} SET {self._assignments(statement.assignments)}"
             if statement.from_:
                 text += " FROM " + self._from_list(statement.from_)
-            text += self._where(statement.where) + self._returning(statement.returning)
+            text += self._where(statement.where) + self._returning(statement)
         elif isinstance(statement, ast.Delete):
             text = f"DELETE FROM {self._modified_table(statement.target)}"
             if statement.using:
                 text += " USING " + self._from_list(statement.using)
-            text += self._where(statement.where) + self._returning(statement.returning)
+            text += self._where(statement.where) + self._returning(statement)
         elif isinstance(statement, ast.Merge):
             text = f"MERGE INTO {self._modified_table(statement.target)} USING {self._from_item(statement.source)}"
             text += f" ON ({self.expression(statement.condition)})"
-            text += "".join(" " + self._merge_when(when) for when in statement.whens)
+            text += "".join(" " + self._merge_when(when) for when in statement.whens) + self._returning(statement)
         else:
             raise SqlError("0A000", f"deparsing of {type(statement).__name__} is not supported")
         return text if statement.with_ is None else f"{self._with(statement.with_)} {text}"
@@ -267,8 +267,11 @@ class Deparser(ExpressionDeparser):
     def _where(self, where: Expression | None) -> str:
         return "" if where is None else " WHERE " + self.expression(where)
 
-    def _returning(self, targets: list[Target]) -> str:
-        return " RETURNING " + self._targets(targets) if targets else ""
+    def _returning(self, statement: ast.Insert | ast.Update | ast.Delete | ast.Merge) -> str:
+        if not statement.returning:
+            return ""
+        aliases = ", ".join([f"{each.kind.upper()} AS {quote_identifier(each.name)}" for each in statement.row_aliases])
+        return " RETURNING " + (f"WITH ({aliases}) " if aliases else "") + self._targets(statement.returning)
 
     def _insert_column(self, column: ast.InsertColumn) -> str:
         text = quote_identifier(column.name)
@@ -308,10 +311,10 @@ class Deparser(ExpressionDeparser):
                 text += " DO NOTHING"
             else:
                 text += f" DO UPDATE SET {self._assignments(conflict.assignments)}{self._where(conflict.where)}"
-        return text + self._returning(statement.returning)
+        return text + self._returning(statement)
 
     def _merge_when(self, when: ast.MergeWhen) -> str:
-        text = f"WHEN {'' if when.matched else 'NOT '}MATCHED"
+        text = f"WHEN {'' if when.matched else 'NOT '}MATCHED{' BY SOURCE' if when.by_source else ''}"
         if when.condition is not None:
             text += f" AND {self._operand(when.condition)}"
         if when.action == "nothing":

@@ -128,6 +128,11 @@ _FUNCTIONS = (
     "pg_replication_slot_", "lo_creat", "lo_from_bytea", "lo_get", "lo_open", "lo_put", "lo_unlink",
 )  # fmt: skip
 _TEXT_SEARCH = ("to_tsvector", "to_tsquery", "plainto_tsquery", "phraseto_tsquery", "websearch_to_tsquery")
+_OVERLOADED = (
+    "random", "reverse", "pg_logical_emit_message", "min", "max", "timezone", "json_strip_nulls", "jsonb_strip_nulls",
+)  # fmt: skip
+_NEWER_ARGUMENT_COUNTS = {("random", 2), ("timezone", 1), ("json_strip_nulls", 2), ("jsonb_strip_nulls", 2)}
+_NEWER_COPY_OPTIONS = ("on_error", "reject_limit", "log_verbosity")
 _IDENTITY_TYPE = "datatype {} not supported, identity column type must be bigint"
 _CACHE_MIN = 65536
 _DEFINE_CACHE = (
@@ -245,12 +250,22 @@ def _newer_functions() -> frozenset[str]:
     """Return the names of the functions from later releases, except new forms of PostgreSQL 16's own."""
     names = {function.signature.partition("(")[0] for function in LATER_FUNCTIONS}
     names |= {*ast.JSON_FUNCTIONS, "merge_action"}
-    return frozenset(names - {"json", "random", "reverse", "pg_logical_emit_message"})
+    return frozenset(names - {"json", *_OVERLOADED})
 
 
 def _newer_function(node: ast.FunctionCall) -> str | None:
     name = _builtin_function(node)
-    return name if name in _newer_functions() or (name == "random" and node.arguments) else None
+    return name if name in _newer_functions() or (name, len(node.arguments)) in _NEWER_ARGUMENT_COUNTS else None
+
+
+def _returned_version(node: ast.Insert | ast.Update | ast.Delete) -> str | None:
+    """Return "old" or "new" if it qualifies a column in RETURNING, and no relation or alias has that name."""
+    if node.row_aliases or not node.returning:
+        return None
+    names = {each.name for each in ast.nodes(node) if isinstance(each, ast.RelationName | ast.Alias)}
+    columns = [each for each in ast.nodes(node.returning) if isinstance(each, ast.ColumnReference)]
+    qualifiers = {each.names[0] for each in columns if len(each.names) + each.star == 2}
+    return min(qualifiers & {"old", "new"} - names, default=None)
 
 
 def _text_search_configuration(node: ast.FunctionCall) -> str | None:
@@ -325,6 +340,12 @@ SYNTAX_RULES = (
               ast.FunctionCall, _newer_function, "42883"),
     _inferred("The SQL/JSON functions of PostgreSQL 17 and `JSON_TABLE`", 'syntax error at or near "{}"',
               (ast.JsonFunction, ast.JsonTable), lambda node: getattr(node, "kind", "json_table").upper(), "42601"),
+    _inferred("`RETURNING WITH (OLD AS …)`", 'syntax error at or near "WITH"', ast.RowAlias, sqlstate="42601"),
+    _inferred("`OLD` and `NEW` in `RETURNING`", 'missing FROM-clause entry for table "{}"',
+              (ast.Insert, ast.Update, ast.Delete), _returned_version, "42P01"),
+    _inferred("`ON_ERROR`, `REJECT_LIMIT` and `LOG_VERBOSITY` of `COPY`", 'option "{}" not recognized', ast.Copy,
+              lambda node: next((each.name for each in node.options if each.name in _NEWER_COPY_OPTIONS), None),
+              "42601"),
     Rule("Text search in a language", 'text search configuration "{}" does not exist', ast.FunctionCall,
          _text_search_configuration, "42704"),
     _inferred("`SELECT sys.wait_for_job(…)` instead of `CALL`", "sys.wait_for_job(text) is a procedure", ast.Target,

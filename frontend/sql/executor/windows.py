@@ -30,6 +30,7 @@ from frontend.sql.executor.state import ExecutionState
 from frontend.sql.executor.window_offsets import check_offset
 from frontend.sql.executor.window_plans import FrameSpecification, WindowCallPlan, WindowPlan
 from frontend.sql.executor.window_streams import compute_on_disk
+from frontend.types.datetime import INFINITE_INTERVALS
 from storage.optimizations import ENABLED
 
 EMPTY: list[Any] = []
@@ -204,9 +205,12 @@ def _range_bounds(
         try:
             moved = shift(value, offset, context)
         except SqlError as error:
-            if error.sqlstate != "22003":
+            if error.sqlstate == "22003":  # The bound is outside the type's range.
+                found = 0 if shift is plan.subtract else len(keys)
+            elif error.sqlstate == "22008" and offset == INFINITE_INTERVALS[1]:  # Infinity minus infinity, as below.
+                found = len(keys) if is_start == descending else 0
+            else:
                 raise
-            found = 0 if shift is plan.subtract else len(keys)  # The bound is outside the type's range.
             result.append(last - found if descending else first + found)
             continue
         if moved != moved and value == value:  # Infinity minus infinity: treat the bound as unlimited.

@@ -10,7 +10,7 @@ from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.sql.functions.dates.datetime_arithmetic import timestamp_plus_interval, timestamptz_plus_interval_in
 from frontend.sql.functions.numeric.numeric_division import add_exactly
-from frontend.types.datetime import Interval, context_zone
+from frontend.types.datetime import Interval, context_zone, infinity_sign
 from frontend.types.interval import interval_key
 from frontend.types.zones import zone_by_name
 
@@ -58,6 +58,8 @@ def _series[Value: (int, Decimal)](
 
 
 def _timestamps(start: int, stop: int, step: Interval, advance: Callable[[int], int]) -> Iterator[int]:
+    if infinity_sign(step):
+        raise SqlError("22023", "step size cannot be infinite")
     if interval_key(step) == 0:
         raise _zero_step()
     return _series(start, stop, interval_key(step), advance)

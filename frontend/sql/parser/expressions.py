@@ -228,6 +228,8 @@ class ExpressionParser(JsonParser):
             self.advance()
             return ast.IsTest("null", left, kind == "notnull", position=position)
         if kind == "at":
+            if self.accept("at", "local"):
+                return FunctionCall(["pg_catalog", "timezone"], [left], syntax="at time zone", position=position)
             self.expect("at", "time", "zone")
             zone = self.binary(AT + 1, restricted)
             return FunctionCall(["pg_catalog", "timezone"], [zone, left], syntax="at time zone", position=position)

@@ -915,6 +915,23 @@ class ViewTarget(Table, frozen=True, kw_only=True):
         return cls(view=view, storage=0, **{name: getattr(view, name) for name in shared})
 
 
+class RowVersion(NamedTuple):
+    """The column ids by which RETURNING refers to the row before or after a change. Without that row, all are NULL.
+
+    Attributes:
+        kind: "written" is the new row if there is one, and otherwise the old row.
+        ids: Indexed like `WriteTarget.row_ids`.
+        marker_id, table_id: A column that is TRUE, and the row's tableoid.
+        action_id: For the row that MERGE has written, merge_action().
+    """
+
+    kind: Literal["old", "new", "written"]
+    ids: tuple[int, ...]
+    marker_id: int
+    table_id: int
+    action_id: int = 0
+
+
 @plan_node
 class WriteTarget:
     """Everything needed to write rows to a table, bound once per plan.
@@ -939,6 +956,7 @@ class WriteTarget:
         triggers: The enabled triggers for the statement's operations, in name order. They are compiled separately.
             A partitioned table has the statement triggers, and its leaves have the row triggers.
         schema: The name of the table's schema, if it has such triggers.
+        versions: The versions of the row that RETURNING names.
     """
 
     table: Table
@@ -959,6 +977,7 @@ class WriteTarget:
     view_checks: tuple[ViewCheck, ...] = ()
     triggers: tuple[BoundTrigger, ...] = field(default=(), metadata={"evaluated": False})
     schema: str = ""
+    versions: tuple[RowVersion, ...] = field(default=(), metadata={"evaluated": False})
 
     @property
     def has_triggers(self) -> bool:
@@ -1046,6 +1065,7 @@ class MergeAction:
     """One WHEN MATCHED or WHEN NOT MATCHED clause of MERGE.
 
     Attributes:
+        by_source: The clause is for target rows that match no source row.
         assignments: For UPDATE, (attribute number, new value) for each assigned column.
         records: (column, subquery) for each multi-column sub-SELECT, evaluated once per row before `assignments`.
         values: For INSERT, `values[n - 1]` computes attribute n. It is None for dropped and generated columns.
@@ -1054,6 +1074,7 @@ class MergeAction:
     """
 
     matched: bool
+    by_source: bool = False
     kind: Literal["update", "delete", "insert", "nothing"]
     condition: Expression | None = None
     assignments: tuple[tuple[int, Expression], ...] = ()
@@ -1069,7 +1090,10 @@ class Merge(Plan):
 
     `source` produces each row of the data source with the ROW_KEY and WHOLE_ROW of the matching target row, which are
     NULL if there is no match. The first of `actions` whose condition holds is executed. Expressions refer to the target
-    row by `target.row_ids`.
+    row by `target.row_ids`, except that RETURNING uses `target.versions`.
+
+    Attributes:
+        marker_id: If `source` also produces the unmatched target rows, a column that is NULL only in those. Else 0.
     """
 
     target: WriteTarget
@@ -1077,6 +1101,8 @@ class Merge(Plan):
     key_id: int
     row_id: int
     actions: tuple[MergeAction, ...]
+    returning: tuple[Expression, ...]
+    marker_id: int
 
 
 # ── statement ───────────────────────────────────────────────────────────────────────────────────────────────────────

@@ -333,6 +333,8 @@ def free_columns(node: object) -> frozenset[int]:
             made.update([column.id for column, _ in item.records])
         elif isinstance(item, logical.WriteTarget):
             made.update((*item.row_ids, item.partition_id))
+            for version in item.versions:
+                made.update((*version.ids, version.marker_id, version.table_id, version.action_id))
         elif isinstance(item, logical.OnConflict):
             made.update(item.existing_ids)
             made.update(item.excluded_ids)

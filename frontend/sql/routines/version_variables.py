@@ -47,7 +47,7 @@ class _Scope(NamedTuple):
     def inside(self, query: ast.Statement) -> _Scope:
         """Return the scope of the output columns of a query, or of a RETURNING list."""
         items = [*from_items(query)]
-        if isinstance(query, ast.Update | ast.Delete):
+        if isinstance(query, ast.Update | ast.Delete | ast.Merge):
             items.append(query.target)
         with_clause = getattr(query, "with_", None)
         tables = reversed(with_clause.tables) if with_clause is not None else ()

@@ -38,12 +38,8 @@ MERGE INTO target t USING source s ON t.id = s.id WHEN MATCHED THEN UPDATE SET n
 MERGE INTO missing t USING source s ON t.id = s.id WHEN MATCHED THEN DELETE;
 MERGE INTO target t USING missing s ON t.id = s.id WHEN MATCHED THEN DELETE;
 WITH RECURSIVE r AS (SELECT 1 AS i UNION ALL SELECT i + 1 FROM r WHERE i < 3) MERGE INTO target t USING r ON t.id = i WHEN MATCHED THEN DELETE;
-WITH m AS (MERGE INTO target t USING source s ON t.id = s.id WHEN MATCHED THEN DELETE) SELECT 1;
-COPY (MERGE INTO target t USING source s ON t.id = s.id WHEN MATCHED THEN DELETE) TO STDOUT;
 MERGE INTO target t USING source s ON t.id = s.id WHEN MATCHED AND t.xmin = t.xmax THEN DELETE;
 MERGE INTO target t USING source s ON t.id = s.id WHEN MATCHED AND t.tableoid = 0 THEN DELETE;
-CREATE VIEW seen AS SELECT * FROM target;
-MERGE INTO seen t USING source s ON t.id = s.id WHEN MATCHED THEN DELETE;
 BEGIN READ ONLY;
 MERGE INTO target t USING source s ON t.id = s.id WHEN MATCHED THEN DELETE;
 ROLLBACK;

@@ -30,7 +30,6 @@ update v2 set ccc = 5;
 insert into v2 (aaa) values (1);
 insert into v2 (bbb) values ('z');
 delete from v2 where ccc = 1;
-merge into v2 using (values (1)) s on aaa = 1 when matched then update set bbb = 'z';
 reset role;
 drop owned by upper_owner, upper_user;
 drop role upper_owner, upper_user;

@@ -36,6 +36,8 @@ def with_qualified_body(environment: DdlEnvironment, routine: Routine) -> Routin
         if not isinstance(statement, ast.Select | ast.Insert | ast.Update | ast.Delete):
             name = "MERGE" if isinstance(statement, ast.Merge) else "a utility statement"
             raise unsupported(f"{name} in an unquoted SQL function body")
+        if any(isinstance(node, ast.Merge) for node in ast.nodes(statement.with_)):
+            raise unsupported("MERGE in an unquoted SQL function body")
         name_subqueries(statement)
         variables = parameters_of(routine, statement)._replace(stored="")
         binding = StatementBinding(catalog, path, registry, environment.context, variables=variables)

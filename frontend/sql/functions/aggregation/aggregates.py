@@ -273,8 +273,9 @@ _PYTHON_ORDERS = (
     "money",
     "inet",
     "tid",
+    "bytea",
 )
-_KEYED_ORDERS = ("float4", "float8", "numeric", "interval", "timetz", "bpchar", "anyarray")
+_KEYED_ORDERS = ("float4", "float8", "numeric", "interval", "timetz", "bpchar", "anyarray", "record")
 
 
 class _OneValue(ABC):

@@ -29,6 +29,7 @@ from frontend.types.datetime import (
     context_zone,
     day_of_week,
     days_from_civil,
+    infinity_sign,
     is_infinite_timestamp,
     utc_to_local,
 )
@@ -332,4 +333,6 @@ def timestamptz_to_char(context: Context, value: int, template: str) -> str | No
 
 @scalar("to_char(interval,text)")
 def interval_to_char(value: Interval, template: str) -> str | None:
-    return write_fields(Fields(*interval_fields(value), 0, is_interval=True), template) if template else None
+    if infinity_sign(value) or not template:
+        return None
+    return write_fields(Fields(*interval_fields(value), 0, is_interval=True), template)

@@ -2,8 +2,8 @@
 
 An interval is added in three steps: first calendar months (clamping the day to the length of the month), then calendar
 days, then microseconds. For timestamptz, the first two steps use the session's time zone or the one given, so "+ 1 day"
-gives the same local time on the next day even across a daylight saving change. Adding to an infinite value returns that
-value.
+gives the same local time on the next day even across a daylight saving change. Adding a finite value to an infinite one
+returns the infinite one, and adding opposite infinities is an error.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from frontend.types.datetime import (
     DATE_INFINITY,
     DATE_NEGATIVE_INFINITY,
     DAY_NAMES,
+    INFINITE_INTERVALS,
     MONTH_NAMES,
     TIMESTAMP_INFINITY,
     TIMESTAMP_NEGATIVE_INFINITY,
@@ -32,13 +33,15 @@ from frontend.types.datetime import (
     days_from_civil,
     days_in_month,
     format_time,
+    infinity_sign,
     interval_out_of_range,
     is_infinite_timestamp,
     local_to_utc,
+    timestamp_out_of_range,
     utc_to_local,
 )
 from frontend.types.datetime_types import time_typmod, timestamp_typmod, timetz_typmod
-from frontend.types.interval import interval_typmod
+from frontend.types.interval import interval_key, interval_typmod
 from frontend.types.zones import MICROSECONDS_PER_DAY, MICROSECONDS_PER_SECOND, Zone, session_zone, zone_by_name
 
 _INT32_MIN, _INT32_MAX = -(2**31), 2**31 - 1
@@ -98,12 +101,12 @@ def date_to_timestamptz(context: Context, value: int) -> int:
     return local if is_infinite_timestamp(local) else local_to_utc(local, context_zone(context))
 
 
-@scalar("timestamptz(timestamp)", context=True)
+@scalar("timestamptz(timestamp)", "timezone(timestamp)", context=True)
 def timestamp_to_timestamptz(context: Context, value: int) -> int:
     return value if is_infinite_timestamp(value) else local_to_utc(value, context_zone(context))
 
 
-@scalar("timestamp(timestamptz)", context=True)
+@scalar("timestamp(timestamptz)", "timezone(timestamptz)", context=True)
 def timestamptz_to_timestamp(context: Context, value: int) -> int:
     # Hot path: timestamp columns are often filled with now(), so `utc_to_local` is inlined here.
     if value in (TIMESTAMP_INFINITY, TIMESTAMP_NEGATIVE_INFINITY):
@@ -160,7 +163,13 @@ def time_to_interval(value: int) -> Interval:
 
 @scalar("time(interval)")
 def interval_to_time(value: Interval) -> int:
-    return value[2] % MICROSECONDS_PER_DAY
+    return _finite_time(value, "convert infinite interval to") % MICROSECONDS_PER_DAY
+
+
+def _finite_time(span: Interval, action: str) -> int:
+    if infinity_sign(span):
+        raise SqlError("22008", f"cannot {action} time")
+    return span[2]
 
 
 def _fit(apply: Callable[[Any, int, bool], Any]) -> Callable[[Any, int], Any]:
@@ -268,10 +277,29 @@ def _add_calendar(local: int, span: Interval) -> int:
     return check_timestamp((days + span[1]) * MICROSECONDS_PER_DAY + time)
 
 
+def _timestamp_sign(value: int) -> int:
+    return (value == TIMESTAMP_INFINITY) - (value == TIMESTAMP_NEGATIVE_INFINITY)
+
+
+def _infinite_timestamp(value: int, span: Interval) -> int:
+    """Return the sum of a timestamp and an interval of which at least one is infinite."""
+    total = _timestamp_sign(value) + infinity_sign(span)
+    if not total:
+        raise timestamp_out_of_range()
+    return TIMESTAMP_INFINITY if total > 0 else TIMESTAMP_NEGATIVE_INFINITY
+
+
+def _infinite_interval(direction: float) -> Interval:
+    """Return the infinity with the sign of `direction`. Raise 22008 for 0 and NaN, which have none."""
+    if not abs(direction) > 0:
+        raise interval_out_of_range()
+    return INFINITE_INTERVALS[1 if direction > 0 else -1]
+
+
 @scalar("timestamp_pl_interval(timestamp,interval)", commuted="interval_pl_timestamp(interval,timestamp)")
 def timestamp_plus_interval(value: int, span: Interval) -> int:
-    if is_infinite_timestamp(value):
-        return value
+    if is_infinite_timestamp(value) or infinity_sign(span):
+        return _infinite_timestamp(value, span)
     if span[0] or span[1]:
         value = _add_calendar(value, span)
     return check_timestamp(value + span[2])
@@ -284,8 +312,8 @@ def timestamp_minus_interval(value: int, span: Interval) -> int:
 
 def timestamptz_plus_interval_in(zone: Zone, value: int, span: Interval) -> int:
     """Add an interval to a UTC timestamp, counting its months and days in local time in `zone`."""
-    if is_infinite_timestamp(value):
-        return value
+    if is_infinite_timestamp(value) or infinity_sign(span):
+        return _infinite_timestamp(value, span)
     if span[0]:
         local = utc_to_local(value, zone)
         value = local_to_utc(_add_calendar(local, Interval(span[0], 0, 0)), zone)
@@ -323,7 +351,7 @@ def timestamptz_minus_interval_at_zone(value: int, span: Interval, zone: str) ->
 @scalar("timestamp_mi(timestamp,timestamp)", "timestamptz_mi(timestamptz,timestamptz)")
 def timestamp_minus_timestamp(left: int, right: int) -> Interval:
     if is_infinite_timestamp(left) or is_infinite_timestamp(right):
-        raise SqlError("22008", "cannot subtract infinite timestamps")
+        return _infinite_interval(_timestamp_sign(left) - _timestamp_sign(right))
     difference = left - right
     if not _INT64_MIN <= difference <= _INT64_MAX:
         raise interval_out_of_range()
@@ -335,12 +363,12 @@ def timestamp_minus_timestamp(left: int, right: int) -> Interval:
 
 @scalar("time_pl_interval(time,interval)", commuted="interval_pl_time(interval,time)")
 def time_plus_interval(time: int, span: Interval) -> int:
-    return (time + span[2]) % MICROSECONDS_PER_DAY
+    return (time + _finite_time(span, "add infinite interval to")) % MICROSECONDS_PER_DAY
 
 
 @scalar("time_mi_interval(time,interval)")
 def time_minus_interval(time: int, span: Interval) -> int:
-    return (time - span[2]) % MICROSECONDS_PER_DAY
+    return (time - _finite_time(span, "subtract infinite interval from")) % MICROSECONDS_PER_DAY
 
 
 @scalar("time_mi_time(time,time)")
@@ -367,27 +395,32 @@ def checked_interval(months: int, days: int, microseconds: int) -> Interval:
         _INT32_MIN <= months <= _INT32_MAX
         and _INT32_MIN <= days <= _INT32_MAX
         and _INT64_MIN <= microseconds <= _INT64_MAX
+        and not infinity_sign(result := Interval(months, days, microseconds))
     ):
-        return Interval(months, days, microseconds)
+        return result
     raise interval_out_of_range()
 
 
 def _negated(span: Interval) -> Interval:
-    return Interval(-span[0], -span[1], -span[2])
+    return INFINITE_INTERVALS.get(-infinity_sign(span)) or Interval(-span[0], -span[1], -span[2])
 
 
 @scalar("interval_um(interval)")
 def interval_negate(value: Interval) -> Interval:
-    return checked_interval(-value[0], -value[1], -value[2])
+    return _negated(value) if infinity_sign(value) else checked_interval(-value[0], -value[1], -value[2])
 
 
 @scalar("interval_pl(interval,interval)")
 def interval_plus_interval(left: Interval, right: Interval) -> Interval:
+    if infinity_sign(left) or infinity_sign(right):
+        return _infinite_interval(infinity_sign(left) + infinity_sign(right))
     return checked_interval(left[0] + right[0], left[1] + right[1], left[2] + right[2])
 
 
 @scalar("interval_mi(interval,interval)")
 def interval_minus_interval(left: Interval, right: Interval) -> Interval:
+    if infinity_sign(left) or infinity_sign(right):
+        return _infinite_interval(infinity_sign(left) - infinity_sign(right))
     return checked_interval(left[0] - right[0], left[1] - right[1], left[2] - right[2])
 
 
@@ -418,6 +451,8 @@ def _scaled(months: float, days: float, microseconds: float) -> Interval:
 
 @scalar("interval_mul(interval,float8)", commuted="mul_d_interval(float8,interval)")
 def interval_multiply(span: Interval, factor: float) -> Interval:
+    if infinity_sign(span) or math.isinf(factor):
+        return _infinite_interval(interval_key(span) * factor)
     return _scaled(span[0] * factor, span[1] * factor, span[2] * factor)
 
 
@@ -425,6 +460,8 @@ def interval_multiply(span: Interval, factor: float) -> Interval:
 def interval_divide(span: Interval, divisor: float) -> Interval:
     if divisor == 0.0:
         raise division_by_zero()
+    if sign := infinity_sign(span):
+        return _infinite_interval(sign / divisor)
     return _scaled(span[0] / divisor, span[1] / divisor, span[2] / divisor)
 
 
@@ -444,18 +481,24 @@ def _same_sign(larger: int, smaller: int, unit: int) -> tuple[int, int]:
 
 @scalar("justify_hours(interval)")
 def justify_hours(value: Interval) -> Interval:
+    if infinity_sign(value):
+        return value
     days, time = _same_sign(*_carry(value[1], value[2], MICROSECONDS_PER_DAY), MICROSECONDS_PER_DAY)
     return checked_interval(value[0], days, time)
 
 
 @scalar("justify_days(interval)")
 def justify_days(value: Interval) -> Interval:
+    if infinity_sign(value):
+        return value
     months, days = _same_sign(*_carry(value[0], value[1], _DAYS_PER_MONTH), _DAYS_PER_MONTH)
     return checked_interval(months, days, value[2])
 
 
 @scalar("justify_interval(interval)")
 def justify_interval(value: Interval) -> Interval:
+    if infinity_sign(value):
+        return value
     days, time = _carry(value[1], value[2], MICROSECONDS_PER_DAY)
     months, days = _carry(value[0], days, _DAYS_PER_MONTH)
     if months > 0 and (days < 0 or (days == 0 and time < 0)):
@@ -478,4 +521,4 @@ def is_finite_timestamp(value: int) -> bool:
 
 @scalar("isfinite(interval)")
 def is_finite_interval(value: Interval) -> bool:
-    return True
+    return not infinity_sign(value)

@@ -14,24 +14,25 @@ from frontend.sql.functions.dates.datetime_arithmetic import (
     checked_interval,
     date_to_timestamp,
     time_plus_interval,
+    timestamp_minus_timestamp,
     timestamp_plus_interval,
     timestamptz_plus_interval,
+    timestamptz_to_timestamp,
 )
 from frontend.types.datetime import (
     DATE_END,
     DATE_MIN,
-    TIMESTAMP_NEGATIVE_INFINITY,
     Interval,
     check_timestamp,
     civil_from_days,
     context_zone,
     days_from_civil,
     days_in_month,
+    infinity_sign,
     interval_out_of_range,
     is_infinite_timestamp,
     is_valid_civil,
     local_to_utc,
-    timestamp_out_of_range,
     utc_to_local,
 )
 from frontend.types.datetime_input import today
@@ -150,12 +151,19 @@ def timetz_at_zone(context: Context, zone: str, value: tuple[int, int]) -> tuple
     return _timetz_in(value, zone_by_name(zone).offset_at(context.transaction_timestamp))
 
 
+@scalar("timezone(timetz)", context=True)
+def timetz_at_local(context: Context, value: tuple[int, int]) -> tuple[int, int]:
+    return _timetz_in(value, context_zone(context).offset_at(context.transaction_timestamp))
+
+
 def _timetz_in(value: tuple[int, int], offset: int) -> tuple[int, int]:
     time = value[0] + (value[1] + offset) * MICROSECONDS_PER_SECOND
     return time % MICROSECONDS_PER_DAY, -offset
 
 
 def _interval_offset(span: Interval) -> int:
+    if infinity_sign(span):
+        raise SqlError("22023", f'interval time zone "{format_interval(span)}" must be finite')
     if span[0] or span[1]:
         raise SqlError("22023", f'interval time zone "{format_interval(span)}" must not include months or days')
     return int(span[2] / MICROSECONDS_PER_SECOND)
@@ -181,12 +189,9 @@ def timetz_at_offset(span: Interval, value: tuple[int, int]) -> tuple[int, int]:
 
 @scalar("age(timestamp,timestamp)")
 def timestamp_age(left: int, right: int) -> Interval:
-    """Return `left - right` as an interval of calendar years, months, days and time.
-
-    As in PostgreSQL 16, infinity is treated as the largest representable timestamp, and only -infinity raises 22008.
-    """
-    if TIMESTAMP_NEGATIVE_INFINITY in (left, right):
-        raise timestamp_out_of_range()
+    """Return `left - right` as an interval of calendar years, months, days and time."""
+    if is_infinite_timestamp(left) or is_infinite_timestamp(right):
+        return timestamp_minus_timestamp(left, right)
     sign = 1 if left >= right else -1
     left_days, left_time = divmod(left, MICROSECONDS_PER_DAY)
     right_days, right_time = divmod(right, MICROSECONDS_PER_DAY)
@@ -206,10 +211,7 @@ def timestamp_age(left: int, right: int) -> Interval:
 
 @scalar("age(timestamptz,timestamptz)", context=True)
 def timestamptz_age(context: Context, left: int, right: int) -> Interval:
-    if TIMESTAMP_NEGATIVE_INFINITY in (left, right):
-        raise timestamp_out_of_range()
-    zone = context_zone(context)
-    return timestamp_age(utc_to_local(left, zone), utc_to_local(right, zone))
+    return timestamp_age(timestamptz_to_timestamp(context, left), timestamptz_to_timestamp(context, right))
 
 
 @scalar("age(timestamp)", context=True)
@@ -219,9 +221,7 @@ def timestamp_age_today(context: Context, value: int) -> Interval:
 
 @scalar("age(timestamptz)", context=True)
 def timestamptz_age_today(context: Context, value: int) -> Interval:
-    if value == TIMESTAMP_NEGATIVE_INFINITY:
-        raise timestamp_out_of_range()
-    return timestamp_age(date_to_timestamp(today(context)), utc_to_local(value, context_zone(context)))
+    return timestamp_age_today(context, timestamptz_to_timestamp(context, value))
 
 
 # date_bin
@@ -233,6 +233,8 @@ def date_bin(stride: Interval, value: int, origin: int) -> int:
         return value
     if is_infinite_timestamp(origin):
         raise SqlError("22008", "origin out of range")
+    if infinity_sign(stride):
+        raise SqlError("22008", "timestamps cannot be binned into infinite intervals")
     if stride[0]:
         raise SqlError("0A000", "timestamps cannot be binned into intervals containing months or years")
     width = stride[1] * MICROSECONDS_PER_DAY + stride[2]

@@ -28,6 +28,7 @@ from frontend.types.datetime import (
     context_zone,
     day_of_week,
     days_from_civil,
+    infinity_sign,
     is_infinite_timestamp,
     local_to_utc,
     utc_to_local,
@@ -293,14 +294,22 @@ def _interval_part(text: str, value: Interval) -> Fraction:
     return part
 
 
+def _interval_field(text: str, value: Interval, numeric: bool) -> Decimal | float | None:
+    part = _interval_part(text, value)
+    if sign := infinity_sign(value):
+        unit = _field(text, "interval")  # The hours and days of an interval have no limit, unlike those of a timestamp.
+        return _infinite("epoch" if unit in ("hour", "day") else unit, sign > 0, numeric)
+    return _exact(part) if numeric else _rough(part)
+
+
 @scalar("extract(text,interval)")
-def extract_interval(text: str, value: Interval) -> Decimal:
-    return _exact(_interval_part(text, value))
+def extract_interval(text: str, value: Interval) -> Decimal | float | None:
+    return _interval_field(text, value, True)
 
 
 @scalar("date_part(text,interval)")
-def interval_part(text: str, value: Interval) -> float:
-    return _rough(_interval_part(text, value))
+def interval_part(text: str, value: Interval) -> Decimal | float | None:
+    return _interval_field(text, value, False)
 
 
 # date_trunc
@@ -370,6 +379,8 @@ _MONTHS_IN = {"month": 1, "quarter": 3, "year": 12, "decade": 120, "century": 12
 @scalar("date_trunc(text,interval)")
 def truncate_interval(text: str, value: Interval) -> Interval:
     unit = _field(text, "interval", _UNITS)
+    if infinity_sign(value) and (unit in CLOCK_UNITS or unit == "day" or unit in _MONTHS_IN):
+        return value
     months, days, time = value
     if unit in CLOCK_UNITS:
         return Interval(months, days, truncated_quotient(time, CLOCK_UNITS[unit]) * CLOCK_UNITS[unit])

@@ -8,7 +8,7 @@ from typing import Any
 
 from frontend.builtin.registry import SCALARS, scalar
 from frontend.sql.functions.dates import datetime_arithmetic as dates
-from frontend.types.datetime import Interval, is_infinite_timestamp
+from frontend.types.datetime import INFINITE_INTERVALS, Interval, is_infinite_timestamp
 
 
 def _numeric_distance(name: str, left: Any, right: Any) -> Any:
@@ -34,7 +34,7 @@ def interval_distance(left: Interval, right: Interval) -> Interval:
 
 @scalar("btree_gist.ts_dist(timestamp,timestamp)", "btree_gist.tstz_dist(timestamptz,timestamptz)")
 def timestamp_distance(left: int, right: int) -> Interval:
-    """Return the time between two timestamps, or the largest interval if one is infinite."""
+    """Return the time between two timestamps, or infinity if one is infinite."""
     if is_infinite_timestamp(left) or is_infinite_timestamp(right):
-        return Interval(2**31 - 1, 2**31 - 1, 2**63 - 1)
+        return INFINITE_INTERVALS[1]
     return dates.timestamp_minus_timestamp(max(left, right), min(left, right))

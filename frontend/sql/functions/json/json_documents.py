@@ -477,32 +477,33 @@ def jsonb_set_lax(
     return jsonb_delete_path(document, path) if null_treatment == "delete_key" else document
 
 
-def _without_nulls(value: Any) -> Any:
+def _without_nulls(value: Any, in_arrays: bool) -> Any:
     if isinstance(value, dict):
-        return {key: _without_nulls(item) for key, item in value.items() if item is not None}
+        return {key: _without_nulls(item, in_arrays) for key, item in value.items() if item is not None}
     if isinstance(value, list):
-        return [_without_nulls(item) for item in value]
+        return [_without_nulls(item, in_arrays) for item in value if item is not None or not in_arrays]
     return value
 
 
-@scalar("jsonb_strip_nulls(jsonb)")
-def jsonb_strip_nulls(document: str) -> str:
-    return dump_json(_without_nulls(parse_json(document)))
+@scalar("jsonb_strip_nulls(jsonb)", "jsonb_strip_nulls(jsonb,bool)")
+def jsonb_strip_nulls(document: str, in_arrays: bool = False) -> str:
+    return dump_json(_without_nulls(parse_json(document), in_arrays))
 
 
-@scalar("json_strip_nulls(json)")
-def json_strip_nulls(document: str) -> str:
-    """Return the document without null-valued object members and without whitespace."""
+@scalar("json_strip_nulls(json)", "json_strip_nulls(json,bool)")
+def json_strip_nulls(document: str, in_arrays: bool = False) -> str:
+    """Return the document without null-valued object members (and elements, `in_arrays`) and without whitespace."""
     kind = kind_of(document)
     if kind == "object":
         kept = [
-            f"{dump_json(key)}:{json_strip_nulls(document[start:end])}"
+            f"{dump_json(key)}:{json_strip_nulls(document[start:end], in_arrays)}"
             for key, (start, end) in members(document)
             if document[start:end] != "null"
         ]
         return "{" + ",".join(kept) + "}"
     if kind == "array":
-        return "[" + ",".join(json_strip_nulls(document[start:end]) for start, end in elements(document)) + "]"
+        items = (json_strip_nulls(document[start:end], in_arrays) for start, end in elements(document))
+        return "[" + ",".join(item for item in items if item != "null" or not in_arrays) + "]"
     text = document.strip(" \t\n\r")
     return dump_json(str(as_text(text))) if kind == "string" else text
 

@@ -13,14 +13,14 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import chain
 from typing import Any
 
-from frontend.builtin.registry import JSON_UNIQUE_KEYS, scalar
+from frontend.builtin.registry import JSON_UNIQUE_KEYS, SCALARS, scalar
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.evaluation.large_values import joined
 from frontend.sql.binder.types import Types
 from frontend.sql.functions.json.json_construction import to_jsonb_text
 from frontend.sql.functions.json.json_paths import Datetime, PathError, PathRunner, item_text
-from frontend.sql.functions.json.json_records import converted_member
+from frontend.sql.functions.json.json_records import columns_of_row_type, converted_member
 from frontend.sql.plan.logical import JsonQuery, JsonRule, JsonTable
 from frontend.types import oids
 from frontend.types.character_types import ASCII
@@ -33,8 +33,6 @@ Defaults = Sequence[Callable[[], Any]]
 
 _DATETIME_TYPES = (oids.DATE, oids.TIME, oids.TIMETZ, oids.TIMESTAMP, oids.TIMESTAMPTZ)
 _CONSTANTS: dict[str, Any] = {"true": True, "false": False, "empty array": [], "empty object": {}}
-_INVALID_VALUE = ("22", "23", "3F", "426", "427", "428", "42P")
-"""The SQLSTATE prefixes with which a type or domain rejects a value. A name, as in regclass, gives class 42."""
 
 
 def query_value(call: JsonQuery, context: Context, defaults: Defaults, *arguments: Any) -> Any:
@@ -128,7 +126,7 @@ class _Evaluation:
         try:
             return self._converted(rule, items)
         except SqlError as error:
-            if not _is_invalid_value(error):
+            if not error.is_soft:
                 raise
             return self._on_error(rule, error)
 
@@ -151,7 +149,7 @@ class _Evaluation:
             return self._from_truth(rule, value) if type(value) is bool else self._from_document(rule, value)
         except SqlError as error:
             # With ERROR ON ERROR, PostgreSQL reports the error of ON EMPTY's value as it is.
-            is_rejected = _is_invalid_value(error) if is_computed else error.sqlstate in ("23502", "23514")
+            is_rejected = error.is_soft if is_computed else error.sqlstate in ("23502", "23514")
             if not is_rejected or rule.on_error.kind == "error":
                 raise
             message = f"could not coerce ON {event} expression ({kind.upper()}) to the RETURNING type"
@@ -212,10 +210,6 @@ class _Evaluation:
         return self._in_domain(rule, type_by_oid(base).apply_typmod(value, typmod, False) if typmod >= 0 else value)
 
 
-def _is_invalid_value(error: SqlError) -> bool:
-    return error.sqlstate.startswith(_INVALID_VALUE)
-
-
 def _check_result(rule: JsonRule, items: list[Any]) -> None:
     """Raise 22034 or 2203F if the items are not what JSON_VALUE or JSON_QUERY can return."""
     subject = f'for column "{rule.column}"' if rule.column else f"in JSON_{rule.kind.upper()}"
@@ -229,3 +223,16 @@ def _check_result(rule: JsonRule, items: list[Any]) -> None:
 
 def _width(rule: JsonRule) -> int:
     return sum(map(_width, rule.columns)) if rule.kind == "rows" else 1
+
+
+@scalar("jsonb_populate_record_valid(anyelement,jsonb)", context=True, typed=True)
+def is_populated(context: Context, base: Any, document: str | None, *, argument_types: tuple[int, ...]) -> bool:
+    """Check whether jsonb_populate_record would accept the document."""
+    columns_of_row_type(context, argument_types[0], "jsonb_populate_record", base)  # These errors are not the data's.
+    try:
+        SCALARS["jsonb_populate_record(anyelement,jsonb)"].call(context, base, document, argument_types=argument_types)
+    except SqlError as error:
+        if not error.is_soft:
+            raise
+        return False
+    return True

@@ -83,6 +83,25 @@ def exponential(value: float) -> float:
     return result
 
 
+@scalar("gamma(float8)")
+def gamma(value: float) -> float:
+    try:
+        result = math.gamma(value)
+    except OverflowError, ValueError:  # The poles are at 0 and the negative integers.
+        raise float_overflow() from None
+    if result == 0.0:
+        raise float_underflow()
+    return result
+
+
+@scalar("lgamma(float8)")
+def logarithm_of_gamma(value: float) -> float:
+    try:
+        return math.lgamma(value)
+    except OverflowError, ValueError:
+        raise float_overflow() from None
+
+
 @scalar("dlog1(float8)", "ln(float8)")
 def natural_logarithm(value: float) -> float:
     check_logarithm(value)

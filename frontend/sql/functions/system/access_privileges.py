@@ -37,7 +37,7 @@ def _role_by_name(context: Context, name: str) -> int:
     return role.oid
 
 
-def _principal(context: Context, role: str | int) -> Principal:
+def principal_named(context: Context, role: str | int) -> Principal:
     """Return the principal for a role name or OID. The name "public" means the PUBLIC pseudo-role."""
     if isinstance(role, str):
         role = PUBLIC if role == "public" else _role_by_name(context, role)
@@ -216,7 +216,7 @@ def _register(name: str, family: Family) -> None:
         return ask(context, context.principal, target, privileges)
 
     def for_role(context: Context, role: str | int, target: str | int, privileges: str) -> bool | None:
-        return ask(context, _principal(context, role), target, privileges)
+        return ask(context, principal_named(context, role), target, privileges)
 
     scalar(f"{name}(text,text)", f"{name}(oid,text)", context=True)(for_current)
     for role_type in ("name", "oid"):
@@ -231,7 +231,7 @@ for _name, _family in FAMILIES.items():
 def has_parameter_privilege(context: Context, role: str | int, parameter: str, privileges: str) -> bool:
     """Check whether `role` is a superuser, since privileges on parameters cannot be granted."""
     parse_privileges(privileges, {"SET": "s", "ALTER SYSTEM": "A"})
-    return _principal(context, role).is_superuser
+    return principal_named(context, role).is_superuser
 
 
 @scalar("has_parameter_privilege(text,text)", context=True)
@@ -285,7 +285,7 @@ def _current_column_privilege(context: Context, relation: str | int, column: str
 def _role_column_privilege(
     context: Context, role: str | int, relation: str | int, column: str | int, privileges: str
 ) -> bool | None:
-    return _column_privilege(context, _principal(context, role), relation, column, privileges)
+    return _column_privilege(context, principal_named(context, role), relation, column, privileges)
 
 
 for _relation_type in ("text", "oid"):

@@ -9,6 +9,7 @@ replication, files, snapshot export and advisory locks either have their own mod
 from __future__ import annotations
 
 import re
+import unicodedata
 from collections.abc import Generator, Iterable
 from decimal import Decimal
 from typing import Any
@@ -33,6 +34,7 @@ from frontend.types.datetime import Interval
 from frontend.types.encodings import ENCODINGS, find_encoding
 from frontend.types.interval import interval_key
 from frontend.types.numeric import format_numeric, parse_numeric
+from frontend.types.pg_type import pg_type_rows
 from frontend.types.registry import format_type, type_by_oid
 from storage.catalog.objects import Role
 from storage.encoding.records import record_class
@@ -250,14 +252,37 @@ for _name, _oid in {
     scalar(f"{_name}(text)", context=True)(_name_resolver(_oid))
 
 
+@scalar("to_regtypemod(text)", context=True)
+def type_modifier(context: Context, name: str) -> int | None:
+    if _name_resolver(oids.REGTYPE)(context, name) is None:
+        return None
+    is_number = name.isascii() and name.isdigit()
+    return -1 if is_number else Types(context.catalog).resolve(parse_type(name), context.search_path)[1]
+
+
+@scalar("pg_basetype(regtype)", context=True)
+def base_type(context: Context, oid: int) -> int | None:
+    catalog = context.catalog
+    exists = oid in pg_type_rows() or catalog.user_type(oid) or catalog.relation_of_type(oid)
+    return Types(catalog).base(oid)[0] if exists else None
+
+
+@scalar("unicode_version()")
+def unicode_version() -> str:
+    return unicodedata.unidata_version.rpartition(".")[0]
+
+
+@scalar("unicode_assigned(text)")
+def is_assigned(text: str) -> bool:
+    return all(unicodedata.category(character) != "Cn" for character in text)
+
+
 def _input_error(context: Context, text: str, type_text: str) -> SqlError | None:
     oid, typmod = Types(context.catalog).resolve(parse_type(type_text), context.search_path)
     try:
         type_by_oid(oid).input(text, typmod, context)
     except SqlError as error:
-        # Catch only PostgreSQL's soft errors: bad data or syntax, violated constraints, unknown names and size limits.
-        is_soft = error.sqlstate.startswith(("22", "23", "3F", "42", "54000")) and error.sqlstate != "42501"
-        if not is_soft or error.is_from_check or error.has_stack:
+        if not error.is_soft:
             raise
         return error
     return None

@@ -14,6 +14,7 @@ from frontend.builtin.registry import scalar
 from frontend.errors import SqlError
 from frontend.evaluation.context import Context
 from frontend.sql.executor.large_objects import OBJECT_BYTES_MAX, LargeObject, LargeObjects, LargeObjectWriter
+from frontend.sql.functions.system.access_privileges import parse_privileges, principal_named
 
 INV_WRITE, INV_READ = 0x20000, 0x40000
 SEEK_SET, SEEK_CUR, SEEK_END = range(3)
@@ -73,6 +74,17 @@ def _require_access(session: Session, objects: LargeObjects, oid: int, codes: st
             raise SqlError("42501", f"permission denied to read the history of large object {oid}")
     if not (principal.held(item.access).issuperset(codes) or context.get_setting("lo_compat_privileges") == "on"):
         raise SqlError("42501", f"permission denied for large object {oid}")
+
+
+@_in_session(*[f"has_largeobject_privilege({role}oid,text)" for role in ("", "name,", "oid,")])
+def _has_privilege(session: Session, *arguments: Any) -> bool | None:
+    *role, oid, privileges = arguments
+    context = session.context
+    principal = principal_named(context, role[0]) if role else context.principal
+    wanted = parse_privileges(privileges, {"SELECT": "r", "UPDATE": "w"})
+    if (item := session.current.find(oid)) is None:
+        return None
+    return context.get_setting("lo_compat_privileges") == "on" or not principal.held(item.access).isdisjoint(wanted)
 
 
 def _checked(offset: int, operation: str = "seek") -> int:

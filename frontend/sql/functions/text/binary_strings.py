@@ -10,7 +10,7 @@ import binascii
 import hashlib
 import re
 import zlib
-from functools import partial
+from functools import cache, partial
 
 from frontend.builtin.registry import scalar
 from frontend.errors import SqlError, unsupported
@@ -94,6 +94,24 @@ def _digest(algorithm: str, data: bytes) -> bytes:
 for _algorithm in ("sha224", "sha256", "sha384", "sha512"):
     scalar(f"{_algorithm}(bytea)")(partial(_digest, _algorithm))
 scalar("crc32(bytea)")(zlib.crc32)
+
+_CASTAGNOLI = 0x82F63B78  # the polynomial of CRC-32C, with its bits reversed
+
+
+@cache
+def _crc32c_table() -> list[int]:
+    table = list(range(256))
+    for _ in range(8):
+        table = [value >> 1 ^ _CASTAGNOLI * (value & 1) for value in table]
+    return table
+
+
+@scalar("crc32c(bytea)")
+def crc32c(data: bytes) -> int:
+    table, remainder = _crc32c_table(), 0xFFFFFFFF
+    for octet in data:
+        remainder = table[(remainder ^ octet) & 0xFF] ^ remainder >> 8
+    return remainder ^ 0xFFFFFFFF
 
 
 # ── encode and decode ───────────────────────────────────────────────────────────────────────────────────────────────

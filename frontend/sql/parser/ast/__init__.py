@@ -51,6 +51,7 @@ from frontend.sql.parser.ast.dml import (
     Merge,
     MergeWhen,
     OnConflict,
+    RowAlias,
     Truncate,
     Update,
 )
@@ -249,6 +250,8 @@ __all__ = [
     "FrameBoundKind", "FromItem", "FunctionCall", "FunctionItem", "FunctionItemCall", "FunctionSignature", "Grant",
     "GrantRole", "Grouping", "GroupingSet", "IamGrant", "In", "Index", "IndexElement", "Insert", "InsertColumn",
     "IntoTable", "IsTest", "JoinItem", "JsonConstructor", "JsonFormat", "JsonTest",
+    "RowAlias",
+
     "JSON_FUNCTIONS", "JsonBehavior", "JsonClauses", "JsonColumn", "JsonFunction", "JsonTable", "JsonVariable",
     "LiftedKind", "Like", "Listen",
     "Lock", "Locking", "Merge", "MergeWhen", "MinMax", "NamedArgument", "Node", "Notify", "NullIf", "OnConflict",

@@ -54,6 +54,13 @@ class OnConflict(Node):
     where: Expression | None = None
 
 
+class RowAlias(Node):
+    """`OLD AS name` or `NEW AS name` in RETURNING WITH."""
+
+    kind: Literal["old", "new"]
+    name: str
+
+
 class Insert(Statement):
     """An INSERT statement. `query` is None for DEFAULT VALUES. `copy_where` is the condition of COPY FROM."""
 
@@ -66,6 +73,7 @@ class Insert(Statement):
     returning: list[Target] = []
     with_: With | None = None
     copy_where: Expression | None = None
+    row_aliases: list[RowAlias] = []
 
 
 class Update(Statement):
@@ -75,6 +83,7 @@ class Update(Statement):
     where: Expression | None = None
     returning: list[Target] = []
     with_: With | None = None
+    row_aliases: list[RowAlias] = []
 
 
 class Delete(Statement):
@@ -83,6 +92,7 @@ class Delete(Statement):
     where: Expression | None = None
     returning: list[Target] = []
     with_: With | None = None
+    row_aliases: list[RowAlias] = []
 
 
 class MergeWhen(Node):
@@ -93,6 +103,7 @@ class MergeWhen(Node):
     columns: list[InsertColumn] = []
     values: list[Expression] | None = None  # None with action insert: DEFAULT VALUES
     overriding: Literal["user", "system"] | None = None
+    by_source: bool = False  # NOT MATCHED BY SOURCE
 
 
 class Merge(Statement):
@@ -101,6 +112,8 @@ class Merge(Statement):
     condition: Expression
     whens: list[MergeWhen]
     with_: With | None = None
+    returning: list[Target] = []
+    row_aliases: list[RowAlias] = []
 
 
 class Truncate(Statement):

@@ -83,11 +83,13 @@ def _parse_old_copy_option(parser: Parser) -> Option | None:
         if word != "encoding":
             parser.accept("as")
         return Option(word, parser.string(), position=position)
+
+    # Each FORCE option takes column names without parentheses, or * for all columns.
     if parser.accept("force"):
         if parser.accept_phrase("not", "null"):
-            return Option("force_not_null", parser.names(), position=position)
+            return Option("force_not_null", "*" if parser.accept("*") else parser.names(), position=position)
         if parser.accept("null"):
-            return Option("force_null", parser.names(), position=position)
+            return Option("force_null", "*" if parser.accept("*") else parser.names(), position=position)
         parser.expect("quote")
         return Option("force_quote", "*" if parser.accept("*") else parser.names(), position=position)
     return None

@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 from frontend.errors import SqlError
 from frontend.sql.parser import ast
-from frontend.sql.parser.ast import Expression, Target
+from frontend.sql.parser.ast import Expression
 from frontend.sql.parser.commands.clauses import parse_index_element
 from frontend.sql.parser.expressions import QUERY_START
 from frontend.sql.parser.productions import production
@@ -34,7 +34,8 @@ def parse_insert(parser: Parser) -> ast.Insert:
         result.query = parser.query()
     if parser.type == "on":
         result.on_conflict = _parse_on_conflict(parser)
-    result.returning = _parse_returning(parser)
+    if parser.type == "returning":
+        _parse_returning(parser, result)
     return result
 
 
@@ -79,11 +80,20 @@ def _parse_on_conflict(parser: Parser) -> ast.OnConflict:
     return result
 
 
-def _parse_returning(parser: Parser) -> list[Target]:
-    """Parse an optional RETURNING clause. Return an empty list if there is none."""
-    if parser.accept("returning"):
-        return parser.targets()
-    return []
+def _parse_returning(parser: Parser, statement: ast.Insert | ast.Update | ast.Delete | ast.Merge) -> None:
+    """Parse `RETURNING [WITH (aliases)] targets` into the statement."""
+    parser.advance()
+    if parser.type == "with":
+        parser.advance()
+        statement.row_aliases = parser.enclosed_list(_parse_row_alias, parser)
+    statement.returning = parser.targets()
+
+
+def _parse_row_alias(parser: Parser) -> ast.RowAlias:
+    position = parser.position
+    is_old = parser.one_of("old", "new") == "old"
+    parser.expect("as")
+    return ast.RowAlias("old" if is_old else "new", parser.name(), position=position)
 
 
 def _parse_assignments(parser: Parser) -> list[ast.Assignment]:
@@ -129,7 +139,8 @@ def parse_update(parser: Parser) -> ast.Update:
     if parser.accept("from"):
         result.from_ = parser.from_list()
     result.where = _parse_where_or_current_of(parser)
-    result.returning = _parse_returning(parser)
+    if parser.type == "returning":
+        _parse_returning(parser, result)
     return result
 
 
@@ -141,7 +152,8 @@ def parse_delete(parser: Parser) -> ast.Delete:
     if parser.accept("using"):
         result.using = parser.from_list()
     result.where = _parse_where_or_current_of(parser)
-    result.returning = _parse_returning(parser)
+    if parser.type == "returning":
+        _parse_returning(parser, result)
     return result
 
 
@@ -166,19 +178,25 @@ def parse_merge(parser: Parser) -> ast.Merge:
     whens: list[ast.MergeWhen] = []
     while parser.type == "when" or not whens:
         whens.append(_parse_merge_when(parser))
-    return ast.Merge(target, source, condition, whens, position=position)
+    result = ast.Merge(target, source, condition, whens, position=position)
+    if parser.type == "returning":
+        _parse_returning(parser, result)
+    return result
 
 
 def _parse_merge_when(parser: Parser) -> ast.MergeWhen:
     position = parser.begin("when")
     matched = not parser.accept("not")
     parser.expect("matched")
+    by_source = not matched and parser.accept("by") and parser.expect_word("source", "target") == "source"
     condition = parser.expression() if parser.accept("and") else None
     parser.expect("then")
-    result = ast.MergeWhen(matched, "nothing", condition, position=position)
+    result = ast.MergeWhen(matched, "nothing", condition, by_source=by_source, position=position)
+
+    # A target row can be updated or deleted, and a source row without one can be inserted.
     if parser.accept("do"):
         parser.expect("nothing")
-    elif matched:
+    elif matched or by_source:
         if parser.accept("delete"):
             result.action = "delete"
         else:

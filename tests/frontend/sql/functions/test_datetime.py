@@ -19,6 +19,7 @@ import frontend.sql.functions
 from frontend.builtin import procs
 from tests.frontend.sql.functions import comparison
 from tests.frontend.sql.functions.tables import differences, shared_functions
+from tests.oracle import Oracle
 
 frontend.sql.functions.load()
 
@@ -70,7 +71,7 @@ def zone(request: pytest.FixtureRequest, connection: psycopg.Connection[Any]) ->
 
 
 @pytest.mark.long
-def test_every_registered_datetime_function(connection: psycopg.Connection[Any], zone: str) -> None:
+def test_every_registered_datetime_function(connection: psycopg.Connection[Any], oracle_18: Oracle, zone: str) -> None:
     generator = random.Random(7)
     cases: dict[str, list[tuple[str, ...]]] = {}
     time_types = {"date", "timestamp", "timestamptz", "time", "timetz", "interval"}
@@ -89,7 +90,15 @@ def test_every_registered_datetime_function(connection: psycopg.Connection[Any],
         rows = list(itertools.product(*(VALUES[name] for name in names)))
         cases[signature] = rows if len(rows) <= 90 else generator.sample(rows, 90)
     assert len(cases) > 150
-    report = differences(connection, cases)
+
+    # An infinite argument can give an infinite interval, which PostgreSQL 16 lacks.
+    infinite: dict[str, list[tuple[str, ...]]] = {}
+    for signature, rows in cases.items():
+        if signature.startswith(("age(", "timestamp_mi(", "timestamptz_mi(", "interval_mul(", "mul_d_interval(")):
+            infinite[signature] = [row for row in rows if "infinity" in str(row).lower()]
+            cases[signature] = [row for row in rows if row not in infinite[signature]]
+    with psycopg.connect(oracle_18.dsn, autocommit=True, options=f"-c timezone={zone}") as later:
+        report = differences(connection, cases) + differences(later, infinite)
     assert not report, report
 
 

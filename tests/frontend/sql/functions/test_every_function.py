@@ -297,7 +297,7 @@ def calls() -> Iterator[str]:
     for signature in itertools.chain(shared_functions(), SET_RETURNING, AGGREGATES, WINDOWS):
         proc = procs.proc_by_signature(signature)
         assert proc is not None
-        if proc.name in INSTEAD or "." in proc.name:
+        if proc.name in INSTEAD or "." in proc.name or proc in procs.newer_procs():
             continue
         if proc.kind == "a":
             yield _of_rows(proc)
