@@ -59,6 +59,7 @@ nav:
   - Reference:
       - docs/reference/compatibility.md
       - docs/reference/differences.md
+      - docs/reference/newer-ddl.md
       - docs/reference/locales.md
       - docs/reference/routines.md
       - docs/reference/dsql.md

@@ -17,7 +17,7 @@ from typing import Literal, NamedTuple
 import msgspec
 
 from frontend.errors import SqlError
-from storage.catalog.objects import TRAITS, AclEntry, CatalogObject, Table, View
+from storage.catalog.objects import TRAITS, AclEntry, CatalogObject, Database, Index, Role, Table, View
 
 PUBLIC = 0
 """The grantee OID of the PUBLIC pseudo-role, which includes every role."""
@@ -36,6 +36,12 @@ ALL_PRIVILEGES: dict[AclKind, str] = {
     "large object": "rw",
 }
 """All privilege codes of each object kind, in the order in which aclitem prints them."""
+
+MAINTAIN = "m"
+"""PostgreSQL 17's privilege to run ANALYZE, VACUUM, REINDEX, CLUSTER, REFRESH and LOCK TABLE on a relation.
+
+The owner always has it. It is not in the default ACL, which stays that of PostgreSQL 16 and of earlier releases.
+"""
 
 HISTORY = "H"
 """The privilege to read earlier states of a table or view.
@@ -58,13 +64,13 @@ class HistoryGrant(msgspec.Struct, omit_defaults=True, forbid_unknown_fields=Tru
     grantor: str | None = None
 
 
-GRANTABLE_PRIVILEGES: dict[AclKind, str] = {**ALL_PRIVILEGES, "table": ALL_PRIVILEGES["table"] + HISTORY}
+GRANTABLE_PRIVILEGES: dict[AclKind, str] = {**ALL_PRIVILEGES, "table": ALL_PRIVILEGES["table"] + MAINTAIN + HISTORY}
 """The privilege codes that can be granted by name, all of which REVOKE ALL removes."""
 
 _PUBLIC_PRIVILEGES: dict[AclKind, str] = {"database": "Tc", "function": "X", "type": "U"}
 """The privileges that PUBLIC has on an object with the default ACL."""
 
-_PRIVILEGE_ORDER = "arwdDxtXUCTcH"
+_PRIVILEGE_ORDER = "arwdDxtXUCTcmH"
 
 Acl = tuple[AclEntry, ...]
 
@@ -214,3 +220,23 @@ def owned_by[Owned: CatalogObject](item: Owned, owner: int) -> Owned:
     if isinstance(item, Table | View):
         changes["columns"] = tuple([msgspec.structs.replace(each, acl=changed(each.acl)) for each in item.columns])
     return msgspec.structs.replace(item, **changes)
+
+
+def named_roles(item: CatalogObject | None) -> set[int]:
+    """Return the OIDs of the roles that an object refers to: as owner, grantee, grantor, group or a policy's target."""
+    if item is None or isinstance(item, Index):  # An index has the owner of its table, and no privileges.
+        return set()
+    if isinstance(item, Role):
+        return {oid for each in item.member_of for oid in (each.role, each.grantor)}
+
+    # Any other object has an owner and an ACL. Some kinds have more ACLs, or name roles outside them.
+    found, acls = {item.owner}, [item.acl]
+    if isinstance(item, Table | View):
+        acls += [column.acl for column in item.columns]
+    if isinstance(item, Table):
+        found.update(*[policy.roles for policy in item.policies])
+    if isinstance(item, Database):
+        found.update([each.role for each in item.default_acls])
+        acls += [each.acl for each in item.default_acls] + [each.acl for each in item.builtin_acls]
+    # An ACL entry begins with its grantee and grantor.
+    return found.union(*[entry[:2] for acl in acls for entry in acl or ()])

@@ -25,6 +25,7 @@ from frontend.access.acl import (
     ALL_PRIVILEGES,
     GRANTABLE_PRIVILEGES,
     HISTORY,
+    MAINTAIN,
     PUBLIC,
     Access,
     Acl,
@@ -42,6 +43,7 @@ from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     BOOTSTRAP_ROLE_OID,
     INFORMATION_SCHEMA_OID,
+    MAINTAIN_ROLE_OID,
     PG_CATALOG_OID,
     READ_ALL_DATA_ROLE_OID,
     READ_ALL_HISTORY_ROLE_OID,
@@ -215,7 +217,11 @@ class Principal:
     def relation_privileges(self, item: Table | View | Sequence) -> frozenset[str]:
         """Return the role's privileges on a relation as a whole."""
         held = self._with_all_data(self.held(access_of(self._own_record(item))))
-        return held | {HISTORY} if self.owns(item) or self.reads_all_history else held
+        if self.owns(item):
+            return held | _OF_OWNERS
+        if MAINTAIN_ROLE_OID in self.inherited_roles and not isinstance(item, Sequence):
+            held |= {MAINTAIN}
+        return held | {HISTORY} if self.reads_all_history else held
 
     @property
     def reads_all_history(self) -> bool:
@@ -293,6 +299,17 @@ class Principal:
             item = self.catalog.objects.get(item.table, item)
         return self.has_privileges_of(self._own_record(item).owner)
 
+    def may_maintain(self, item: CatalogObject) -> bool:
+        """Check whether the role owns the object, or has MAINTAIN on it. For an index, its table counts."""
+        if isinstance(item, Index):
+            item = self.catalog.objects.get(item.table, item)
+        return MAINTAIN in self.relation_privileges(item) if isinstance(item, Table | View) else self.owns(item)
+
+    def require_maintain(self, item: CatalogObject) -> None:
+        """Raise 42501 unless `may_maintain` holds, with the message of PostgreSQL 16."""
+        if not self.may_maintain(item):
+            raise not_owner(object_kind(item), item.name)
+
     def require_owner(self, item: CatalogObject) -> None:
         """Raise 42501 unless the role has the privileges of the object's owner."""
         if not self.owns(item):
@@ -350,6 +367,7 @@ class Principal:
             raise denied("schema", schema.name)
 
 
+_OF_OWNERS = frozenset((MAINTAIN, HISTORY))
 _WRITTEN = frozenset("awd")
 
 

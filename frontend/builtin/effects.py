@@ -26,6 +26,7 @@ WITH_EFFECTS = frozenset({
     "sys.create_webhook", "sys.drop_webhook", "sys.resend_webhook_failures", "sys.resume_webhook",
     "sys.terminate_session",
     "lo_creat", "lo_create", "lo_from_bytea", "lo_put", "lo_truncate", "lo_truncate64", "lo_unlink", "lowrite",
+    "pg_clear_attribute_stats", "pg_clear_relation_stats", "pg_restore_attribute_stats", "pg_restore_relation_stats",
     # These occupy the slot, which keeps its consumer out.
     "pg_logical_slot_peek_binary_changes", "pg_logical_slot_peek_changes",
     # These abort a transaction that has not committed yet.

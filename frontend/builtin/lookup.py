@@ -231,25 +231,25 @@ CHECK_DOMAINS = frozenset({
 
 _CALLS_INDIRECTLY = re.compile("pg_input_|populate_record|_to_record|#=|ts_stat|ts_rewrite|crosstab|connectby")
 """Matches the built-in functions and operators that can check any domain, or run a query."""
-_USES_LARGE_OBJECTS = re.compile(r"\blo(_\w+|read|write)\(")
-"""Matches calls of the functions for large objects, which run like routines."""
+_USES_SESSION = re.compile(r"\b(lo(_\w+|read|write)|pg_(clear|restore)_\w+_stats)\(")
+"""Matches calls of the functions for large objects and imported statistics, which run like routines."""
 
 
 def _names_user_type(catalog: Catalog, stored: str) -> bool:
     return any(is_user_type(oid) or catalog.relation_of_type(oid) for oid in used_oids(references_of(stored)))
 
 
-def _may_use_large_objects(catalog: Catalog, stored: str) -> bool:
+def _may_use_session(catalog: Catalog, stored: str) -> bool:
     texts = [stored]
     if _CALLS_INDIRECTLY.search(stored) or _names_user_type(catalog, stored):
         domains = [item for item in catalog.types if isinstance(item, Domain)]
         texts += [check.expression or "" for domain in domains for check in domain.constraints]
-    return any(map(_USES_LARGE_OBJECTS.search, texts))
+    return any(map(_USES_SESSION.search, texts))
 
 
 def may_call_routine(catalog: Catalog, stored: str | None) -> bool:
     """Return False if a stored definition certainly calls no user-defined routine. This does not parse the text."""
-    if stored is not None and _may_use_large_objects(catalog, stored):
+    if stored is not None and _may_use_session(catalog, stored):
         return True
     if stored is None or not catalog.has_members(Routine):
         return False

@@ -20,6 +20,7 @@ class NewerFunction(NamedTuple):
         result: Internal name of the result type.
         volatility: i immutable, s stable, v volatile.
         argument_names: Names for calls in named notation (`descending => true`).
+        is_variadic: The only argument is VARIADIC "any".
     """
 
     release: int
@@ -30,6 +31,7 @@ class NewerFunction(NamedTuple):
     argument_names: tuple[str, ...] = ()
     strict: bool = True
     kind: str = "f"  # "a" for an aggregate
+    is_variadic: bool = False
 
 
 LATER_FUNCTIONS = (
@@ -57,6 +59,13 @@ LATER_FUNCTIONS = (
     NewerFunction(
         17, 15511, "pg_logical_emit_message(bool,text,bytea,bool)", "pg_lsn", "v",
         ("transactional", "prefix", "message", "flush"),
+    ),
+    NewerFunction(18, 6362, "pg_restore_relation_stats(any)", "bool", "v", ("kwargs",), False, is_variadic=True),
+    NewerFunction(18, 6363, "pg_restore_attribute_stats(any)", "bool", "v", ("kwargs",), False, is_variadic=True),
+    NewerFunction(18, 6397, "pg_clear_relation_stats(text,text)", "void", "v", ("schemaname", "relname"), False),
+    NewerFunction(
+        18, 6398, "pg_clear_attribute_stats(text,text,text,bool)", "void", "v",
+        ("schemaname", "relname", "attname", "inherited"), False,
     ),
     NewerFunction(18, 6364, "crc32(bytea)", "int8"),
     NewerFunction(18, 6365, "crc32c(bytea)", "int8"),

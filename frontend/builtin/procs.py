@@ -226,7 +226,14 @@ def _proc(function: ExtensionFunction, prefix: str = "") -> Proc:
 @cache
 def newer_procs() -> tuple[Proc, ...]:
     """Return the pg_proc entries of functions added after PostgreSQL 16."""
-    return tuple([_proc(ExtensionFunction(*row[1:])) for row in LATER_FUNCTIONS])
+    procs = []
+    for row in LATER_FUNCTIONS:
+        proc = _proc(ExtensionFunction(*row[1:-1]))
+        if row.is_variadic:
+            types = proc.argument_types
+            proc = msgspec.structs.replace(proc, variadic=types[0], all_argument_types=types, argument_modes=("v",))
+        procs.append(proc)
+    return tuple(procs)
 
 
 @cache

@@ -73,8 +73,8 @@ class Routines(Protocol):
         If `types` is empty, any columns are accepted, and each row is a `Record` that carries their types.
         """
 
-    def use_large_objects(self, function: Callable[..., Any], arguments: Sequence[Any]) -> Any:
-        """Return `function(session, *arguments)`, for `frontend.sql.functions.system.large_objects`."""
+    def use_session(self, function: Callable[..., Any], arguments: Sequence[Any]) -> Any:
+        """Return `function(session, *arguments)`, for the built-in functions that write rows of their own."""
 
     def run_script(self, text: str, extension: int, role: int | None) -> None:
         """Run a script of the extension with this OID inside the current statement, as `role` if that is given."""

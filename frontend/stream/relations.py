@@ -181,7 +181,11 @@ def identity_columns(table: Table, indexes: list[Index]) -> tuple[int, ...]:
     """Return the attribute numbers of the replica identity index, or () if no index serves as the identity."""
     kind = table.replica_identity
     for index in indexes:
-        if index.primary if kind == "d" else kind == "i" and index.oid == table.replica_index and index.valid:
+        if (
+            index.is_declared_primary
+            if kind == "d"
+            else kind == "i" and index.oid == table.replica_index and index.valid
+        ):
             return tuple(sorted([part.number for part in index.key]))
     return ()
 

@@ -12,7 +12,7 @@ from frontend.types.characters import NAME_LENGTH_MAX
 from frontend.types.interface import skip_space
 from storage.catalog.objects import BOOTSTRAP_ROLE_OID, Role
 
-_PRIVILEGE_CODES = "arwdDxtXUCTcsA"
+_PRIVILEGE_CODES = "arwdDxtXUCTcsAm"
 _WHITESPACE = " \t\n\v\f\r"
 
 
@@ -36,7 +36,8 @@ def parse_access_item(text: str, typmod: int, context: Context) -> str:
     while (character := text[place : place + 1]) == "*" or (character.isalpha() and character.isascii()):
         if character != "*":
             if character not in _PRIVILEGE_CODES:
-                raise _invalid(f'invalid mode character: must be one of "{_PRIVILEGE_CODES}"')
+                # The message is that of PostgreSQL 16, which does not have MAINTAIN.
+                raise _invalid(f'invalid mode character: must be one of "{_PRIVILEGE_CODES.removesuffix("m")}"')
             letter = character
             granted.setdefault(letter, "")
         elif letter:

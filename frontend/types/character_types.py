@@ -5,6 +5,8 @@
     C.UTF-8            MÜßIG            as in glibc
     en_US.UTF-8, …     MÜSSIG           as in glibc
     an ICU locale      MÜSSIG           as in ICU
+    PG_C_UTF8          MÜßIG            as Unicode defines them for POSIX
+    PG_UNICODE_FAST    MÜSSIG           as Unicode defines them
 
 Unicode data comes from ICU and not from Python, so that nodes with different Python versions compute the same index
 keys. ICU is imported on first use, which takes 30 ms. The case mapping of ASCII text does not need it.
@@ -28,6 +30,10 @@ _DOTTED_I = ("tr", "az")
 NAMED = ".named"
 """Ends the name of such a locale of glibc if it is not the default. Only then do regular expressions pair I with ı."""
 
+SIMPLE_UNICODE, FULL_UNICODE = "PG_C_UTF8", "PG_UNICODE_FAST"
+BUILTIN_LOCALES = {SIMPLE_UNICODE: "C.UTF-8", FULL_UNICODE: "PG_UNICODE_FAST"}
+"""The locales of PostgreSQL's provider `builtin`: each one's name in SQL, by its name in `Locale.ctype`."""
+
 # Each class as an ICU UnicodeSet pattern: (in glibc, in ICU). Classes that are not listed are the same in all locales.
 _NO_BREAK = r"[\u00a0\u2007\u202f]"
 _GLIBC_SPACE = rf"[[\t-\r[:Z:]]-{_NO_BREAK}]"
@@ -44,6 +50,21 @@ _CLASSES = {
     "punct": (f"[{_GLIBC_PRINT}-{_GLIBC_SPACE}-{_GLIBC_ALNUM}]", "[:P:]"),
     "print": (_GLIBC_PRINT, "[^[:C:]]"),
     "graph": (f"[{_GLIBC_PRINT}-{_GLIBC_SPACE}]", "[^[:Cc:][:Cf:][:Cs:][:Cn:][:Z:]]"),
+}
+
+# The same for the provider builtin, from annex C of Unicode Technical Standard 18: (for POSIX, otherwise).
+_UNICODE_GRAPH = "[^[:White_Space:][:Cc:][:Cs:][:Cn:]]"
+_UNICODE_CLASSES = {
+    "alpha": ("[:Alphabetic:]",) * 2,
+    "digit": ("[0-9]", "[:Nd:]"),
+    "alnum": ("[[:Alphabetic:]0-9]", _GLIBC_ALNUM),
+    "word": ("[[:Alphabetic:]0-9_]", f"[{_GLIBC_ALNUM}_]"),
+    "upper": ("[:Uppercase:]",) * 2,
+    "lower": ("[:Lowercase:]",) * 2,
+    "space": ("[:White_Space:]",) * 2,
+    "punct": ("[[[:P:][:S:]]-[:Alphabetic:]]", "[:P:]"),
+    "print": (f"[{_UNICODE_GRAPH}[:Zs:]]",) * 2,
+    "graph": (_UNICODE_GRAPH,) * 2,
 }
 
 
@@ -77,7 +98,7 @@ class CharacterType:
         self.has_dotless_i = re.split("[-_.@]", name)[0] in _DOTTED_I
         self.lower: Callable[[str], str] = lower_ascii
         self.upper: Callable[[str], str] = upper_ascii
-        if is_c_utf8(name):
+        if is_c_utf8(name) or name == SIMPLE_UNICODE:
             self.lower = lambda text: text.lower() if text.isascii() else "".join(map(icu().Char.tolower, text))
             self.upper = lambda text: text.upper() if text.isascii() else "".join(map(icu().Char.toupper, text))
         elif self.has_dotless_i:
@@ -94,21 +115,29 @@ class CharacterType:
 
     def casefold(self, text: str) -> str:
         """Convert a text to a form in which case makes no difference."""
-        return str(icu().CaseMap.fold(text)) if self._is_icu else self.lower(text)
+        if self.name == SIMPLE_UNICODE:
+            return "".join(map(icu().Char.foldCase, text))
+        return str(icu().CaseMap.fold(text)) if self._is_icu or self.name == FULL_UNICODE else self.lower(text)
 
     def initcap(self, text: str) -> str:
         """Convert the first letter of each word to uppercase and the others to lowercase."""
         if self._is_icu:
             return _case_map("toTitle", self.name)(text)
         words = _ASCII_WORDS if text.isascii() or is_c(self.name) else word_pattern()
+        if self.name in BUILTIN_LOCALES:
+            words = _run_of(_UNICODE_CLASSES["alnum"][self.name == FULL_UNICODE])
         return words.sub(lambda word: self._capitalized(word[0]), text)
 
     def _capitalized(self, word: str) -> str:
         first = self.upper(word[0])
+        if self.name == FULL_UNICODE:
+            return _case_map("toTitle", self.name)(word[0]) + self.lower(word)[len(self.lower(word[0])) :]
         return (first if len(first) == 1 else word[0]) + self.lower(word)[len(self.lower(word[0])) :]
 
     def members(self, name: str) -> Ranges | None:
         """Return the characters of a class such as "alpha", or None if they are those of the locale C."""
+        if self.name in BUILTIN_LOCALES and name in _UNICODE_CLASSES:
+            return _ranges(_UNICODE_CLASSES[name][self.name == FULL_UNICODE])
         return None if is_c(self.name) or name not in _CLASSES else _ranges(_CLASSES[name][self._is_icu])
 
     def other_cases(self, first: int, last: int) -> str:
@@ -143,6 +172,12 @@ def _case_map(method: str, name: str) -> Callable[[str], str]:
 @cache
 def _ranges(pattern: str) -> Ranges:
     return tuple([(ord(first), ord(last)) for first, last in icu().UnicodeSet(pattern).ranges()])
+
+
+@cache
+def _run_of(pattern: str) -> re.Pattern[str]:
+    """Return the regular expression for a run of the characters in an ICU UnicodeSet."""
+    return re.compile("[" + "".join([rf"\U{first:08x}-\U{last:08x}" for first, last in _ranges(pattern)]) + "]+")
 
 
 @cache

@@ -17,13 +17,14 @@ import re
 from collections.abc import Sequence
 from functools import cache
 from importlib.resources import files
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from frontend.builtin.keywords import quote_identifier
 from frontend.builtin.lookup import searched_schemas
 from frontend.errors import SqlError
-from frontend.types.character_types import icu, is_c, is_c_utf8
+from frontend.types.character_types import BUILTIN_LOCALES, FULL_UNICODE, SIMPLE_UNICODE, icu, is_c, is_c_utf8
 from frontend.types.collators import Collator, collator_of, icu_version, string_form
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import C_LOCALE, FIRST_USER_OID, PG_CATALOG_OID, Collation, Locale, is_temporary
@@ -46,9 +47,12 @@ _BASIC = {
         (951, "POSIX", Locale("POSIX", "POSIX")),
         (962, "ucs_basic", C_LOCALE),
         (963, "unicode", Locale(icu="und", version=PINNED_ICU_VERSION)),
+        (811, "pg_c_utf8", Locale(ctype=SIMPLE_UNICODE)),
+        (6411, "pg_unicode_fast", Locale(ctype=FULL_UNICODE)),
         (12344, "C.utf8", Locale("C.utf8", "C.utf8")),
     )
 }
+BUILTIN_PROVIDER_COLLATIONS = frozenset([oid for oid, item in _BASIC.items() if item.locale.ctype in BUILTIN_LOCALES])
 _BASIC_BY_NAME = {item.name: item for item in _BASIC.values()} | {"C.UTF-8": _BASIC[12344]}
 
 
@@ -163,6 +167,30 @@ def normalized_name(name: str) -> str:
     if is_c_utf8(name):
         return "C.utf8"
     return re.sub(r"\.(?i:utf-?8)$", "", name)
+
+
+def builtin_locale(name: str) -> Locale:
+    """Return a locale of the provider builtin, or raise 42809. Its locale C is the same as that of libc."""
+    ctype = {"C": "C", "C.UTF-8": SIMPLE_UNICODE, "C.UTF8": SIMPLE_UNICODE, FULL_UNICODE: FULL_UNICODE}.get(name)
+    if ctype is None:
+        raise SqlError("42809", f'invalid locale name "{name}" for builtin provider')
+    return Locale(ctype=ctype)
+
+
+class ShownLocale(NamedTuple):
+    """A locale in PostgreSQL's terms. `name` is its name for the providers icu and builtin, and otherwise None."""
+
+    provider: str
+    name: str | None
+    collate: str
+    ctype: str
+
+
+def shown_locale(locale: Locale) -> ShownLocale:
+    """Return how the system catalog and the options of DDL describe a locale."""
+    if locale.ctype in BUILTIN_LOCALES:
+        return ShownLocale("builtin", BUILTIN_LOCALES[locale.ctype], "C.UTF-8", "C.UTF-8")
+    return ShownLocale("icu" if locale.icu else "libc", locale.icu or None, locale.collate, locale.ctype)
 
 
 def has_language(tag: str) -> bool:

@@ -30,7 +30,7 @@ from frontend.errors import SqlError, unsupported
 from frontend.evaluation.large_values import VALUE_BYTES_MAX, call_costly, guarded_conversion
 from frontend.types import oids
 from frontend.types.arrays import array_key
-from frontend.types.character_types import NAMED, CharacterType, character_type, icu, is_c, is_c_utf8
+from frontend.types.character_types import NAMED, SIMPLE_UNICODE, CharacterType, character_type, icu, is_c, is_c_utf8
 from frontend.types.json_types import COMPARED_LENGTH_MAX, compare_jsonb, jsonb_key
 from frontend.types.keyed_bounds import set_collated_encoder
 from frontend.types.records import field_types
@@ -108,7 +108,7 @@ class Collator:
     def has_tailored_case(self) -> bool:
         """Check whether the case mapping is neither that of C nor Unicode's default, as in Turkish."""
         name = self.locale.icu or self.locale.ctype
-        return is_c_utf8(name) or re.split("[-_]", name)[0] in ("tr", "az", "lt")
+        return is_c_utf8(name) or name == SIMPLE_UNICODE or re.split("[-_]", name)[0] in ("tr", "az", "lt")
 
     def when_named(self) -> Collator:
         """Return the collator that regular expressions use if the collation is not "default"."""

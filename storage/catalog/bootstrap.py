@@ -8,6 +8,7 @@ from storage.catalog.objects import (
     CHECKPOINT_ROLE_OID,
     DATABASE_OID,
     DATABASE_OWNER_ROLE_OID,
+    MAINTAIN_ROLE_OID,
     PUBLIC_OID,
     READ_ALL_DATA_ROLE_OID,
     READ_ALL_HISTORY_ROLE_OID,
@@ -41,9 +42,10 @@ _PREDEFINED_ROLES: dict[str, int] = {
     "pg_read_all_data": READ_ALL_DATA_ROLE_OID,
     "pg_write_all_data": WRITE_ALL_DATA_ROLE_OID,
     "pg_create_subscription": 6304,
+    "pg_maintain": MAINTAIN_ROLE_OID,
     "pg_read_all_history": READ_ALL_HISTORY_ROLE_OID,
 }
-"""OIDs of PostgreSQL 16's predefined roles (table 22.1 of its manual) and of Boreal's own.
+"""OIDs of PostgreSQL 16's predefined roles (table 22.1 of its manual), of pg_maintain and of Boreal's own.
 
 These roles are not stored, so they also exist in data directories created by earlier releases.
 """

@@ -36,6 +36,7 @@ CHECKPOINT_ROLE_OID = 4544
 DATABASE_OWNER_ROLE_OID = 6171
 READ_ALL_DATA_ROLE_OID = 6181
 WRITE_ALL_DATA_ROLE_OID = 6182
+MAINTAIN_ROLE_OID = 6337
 READ_ALL_HISTORY_ROLE_OID = 11_001
 """OID of pg_read_all_history, a role that PostgreSQL does not have."""
 
@@ -142,6 +143,8 @@ class Column(msgspec.Struct, frozen=True, kw_only=True):
             TYPE keeps them current.
         locale: What `collation` means for a table's row keys. None if they hold the value's own bytes.
         is_local: False if an inheritance child has the column only because a parent has it.
+        not_null_name, not_null_comment: What the NOT NULL constraint was given, if anything. They have no effect.
+        is_virtual: The generated column was declared VIRTUAL. It is computed and stored like any other.
     """
 
     number: int
@@ -165,6 +168,9 @@ class Column(msgspec.Struct, frozen=True, kw_only=True):
     fields: tuple[Field, ...] = ()
     locale: Locale | None = None
     is_local: bool = True
+    not_null_name: str | None = None
+    not_null_comment: str | None = None
+    is_virtual: bool = False
 
 
 IndexMethod = Literal["btree", "hash", "gin", "gist", "spgist", "hnsw", "ivfflat", "brin", "bloom"]
@@ -230,6 +236,8 @@ class Index(Record, frozen=True, kw_only=True, tag="index"):
         operators: For the index of an exclusion constraint, the operator of each key part.
         parent: OID of the partitioned table's index that this index of a partition is attached to, or 0.
         has_entry_lists: Each row's entries are listed under the next index id (`frontend.sql.executor.entry_lists`).
+        temporal_key: "p" or "u" if the exclusion constraint is a PRIMARY KEY or UNIQUE with WITHOUT OVERLAPS. Its last
+            key part is then a range or multirange that is never empty, and all others are compared with =.
     """
 
     schema: int
@@ -251,6 +259,7 @@ class Index(Record, frozen=True, kw_only=True, tag="index"):
     operators: tuple[str, ...] = ()
     parent: int = 0
     has_entry_lists: bool = False
+    temporal_key: Literal["", "p", "u"] = ""
 
     @property
     def index_ids(self) -> range:
@@ -303,6 +312,11 @@ class Index(Record, frozen=True, kw_only=True, tag="index"):
         return self.holds_rows or self.primary_added_later
 
     @property
+    def is_declared_primary(self) -> bool:
+        """Check whether the index belongs to a PRIMARY KEY. Unlike `primary`, this includes a temporal one."""
+        return self.primary or self.temporal_key == "p"
+
+    @property
     def is_maintained(self) -> bool:
         """Check whether writers maintain the index.
 
@@ -323,8 +337,9 @@ class Constraint(msgspec.Struct, frozen=True, kw_only=True):
     """A table constraint.
 
     `kind` is p (primary key), u (unique), c (check), f (foreign key), x (exclusion) or t (constraint trigger, stored in
-    its `Trigger`). NOT NULL is stored on the column instead. The `columns` of a check or exclusion constraint are all
-    those that it reads.
+    its `Trigger`). The `columns` of a check or exclusion constraint are all those that it reads.
+
+    NOT NULL is stored on the column, unless it is NOT VALID or NO INHERIT. Then it is a check with `is_not_null` set.
     """
 
     oid: int
@@ -347,6 +362,9 @@ class Constraint(msgspec.Struct, frozen=True, kw_only=True):
     comment: str | None = None
     is_local: bool = True  # False if an inheritance child has the check only because a parent has it
     is_detached_copy: bool = False  # True if a former partition got the constraint from its parent
+    is_not_null: bool = False
+    enforced: bool = True  # False for a check or foreign key that is NOT ENFORCED, which is never `validated`
+    has_period: bool = False  # True for a foreign key with PERIOD, whose last column is the period
 
 
 class Policy(msgspec.Struct, frozen=True, kw_only=True):
@@ -777,6 +795,7 @@ class Domain(Record, frozen=True, kw_only=True, tag="domain"):
         typmod, collation: Type modifier and collation of the base type.
         default: Canonical SQL text of the default for columns that have none of their own.
         constraints: CHECK constraints on VALUE, ordered by name.
+        not_null_name, not_null_comment: As in `Column`.
     """
 
     schema: int
@@ -786,6 +805,8 @@ class Domain(Record, frozen=True, kw_only=True, tag="domain"):
     not_null: bool = False
     default: str | None = None
     constraints: tuple[Constraint, ...] = ()
+    not_null_name: str | None = None
+    not_null_comment: str | None = None
 
 
 class CompositeType(Record, frozen=True, kw_only=True, tag="composite"):

@@ -131,17 +131,19 @@ def column_numbers(source: Table, target: Table) -> dict[int, int]:
     return {each.number: numbers[each.name] for each in source.columns if not each.dropped and each.name in numbers}
 
 
-def references_to(catalog: Catalog, table: Table) -> list[tuple[Table, Constraint]]:
+def references_to(catalog: Catalog, table: Table, *, only_enforced: bool = True) -> list[tuple[Table, Constraint]]:
     """Return (referencing table, constraint) for each foreign key that references the table's rows.
 
     A foreign key that references an ancestor is rewritten to reference this table. The copies of a foreign key in the
-    partitions of the referencing table are left out.
+    partitions of the referencing table are left out, and by default so are keys that are NOT ENFORCED.
     """
     found = []
     for referenced in (table, *ancestors(catalog, table)):
         for other in map(catalog.table, referenced.referenced_by):
             for constraint in other.constraints:
                 if constraint.kind != "f" or constraint.foreign_table != referenced.oid or constraint.parent:
+                    continue
+                if only_enforced and not constraint.enforced:
                     continue
                 if referenced is not table:
                     numbers = column_numbers(referenced, table)

@@ -11,7 +11,12 @@ from functools import partial
 
 import psycopg
 import pytest
+from msgspec.structs import replace
 
+from frontend.errors import SqlError
+from frontend.sql.ddl.format_gate import require_readable
+from storage.catalog.bootstrap import bootstrap_catalog
+from storage.catalog.objects import MAINTAIN_ROLE_OID, Column, Constraint, Table
 from tests.region import region
 from tests.server import NEXT_RELEASE, ScaleOut, Server, start_together
 
@@ -79,3 +84,24 @@ def test_new_records_wait_for_storage_nodes_and_gateways() -> None:
         restart(first.module)
         while refusal(first, NEW):
             time.sleep(0.1)
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"acl": ((0, 10, "rm"),)},
+        {"acl": ((MAINTAIN_ROLE_OID, 10, "r"),)},
+        {"columns": (Column(number=1, name="a", type=23, generated=True, is_virtual=True),)},
+        {"columns": (Column(number=1, name="a", type=25, collation=811),)},
+        {"constraints": (Constraint(oid=1, name="c", kind="c", is_not_null=True),)},
+        {"constraints": (Constraint(oid=1, name="c", kind="c", enforced=False),)},
+        {"constraints": (Constraint(oid=1, name="c", kind="f", has_period=True),)},
+    ],
+)
+def test_ddl_of_postgresql_18_waits_for_nodes_of_release_0_2(change: dict[str, object]) -> None:
+    column = Column(number=1, name="a", type=23, not_null=True, not_null_name="harmless")
+    table = Table(oid=20_000, name="t", schema=2200, storage=1000, columns=(column,))
+    require_readable(table, bootstrap_catalog(), lambda: {"old": 6})
+    require_readable(replace(table, **change), bootstrap_catalog(), lambda: {"new": 7})
+    with pytest.raises(SqlError, match="until all nodes of the cluster are upgraded"):
+        require_readable(replace(table, **change), bootstrap_catalog(), lambda: {"old": 6})

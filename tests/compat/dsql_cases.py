@@ -89,6 +89,13 @@ REFUSED = [
     *_statement("CreateForeignTable", "CREATE FOREIGN TABLE x (a int) SERVER s", is_supported=False),
     *_unsupported("unsupported statement type: MERGE", "MERGE INTO t USING bare ON false WHEN MATCHED THEN DELETE",
                   "EXPLAIN ANALYZE MERGE INTO t USING bare ON false WHEN MATCHED THEN DELETE"),
+    *[Refused(f"CREATE TABLE x (a int, {clause})", "42601", f'syntax error at or near "{word}"', is_supported)
+      for word, clause, is_supported in (
+        ("VIRTUAL", "b int GENERATED ALWAYS AS (a) VIRTUAL", True), ("ENFORCED", "CHECK (a > 0) NOT ENFORCED", True),
+        ("NOT", "NOT NULL a", True), ("NO", "b int NOT NULL NO INHERIT", True),
+        ("WITHOUT", "b date, UNIQUE (a, b WITHOUT OVERLAPS)", False),
+    )],
+    Refused("GRANT MAINTAIN ON t TO r", "42601", 'unrecognized privilege type "maintain"'),
     *_unsupported("CREATE TYPE not supported", "CREATE TYPE x AS ENUM ('a')"),
     *_unsupported("ALTER TYPE not supported", "ALTER TYPE x ADD VALUE 'b'", is_supported=False),
     *_unsupported("DO with language plpgsql not supported", "DO $$ BEGIN END $$"),

@@ -7,6 +7,7 @@ statement cannot skip its privilege check unnoticed.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 
 import psycopg
@@ -72,11 +73,20 @@ def servers(oracle: Oracle, boreal: Server) -> Iterator[tuple[Connection, Connec
             privilege_matrix.remove_roles(connection)
 
 
+def _has_maintain(statement: str, case: Case) -> bool:
+    """Check whether GRANT ALL allows a statement through MAINTAIN, which the oracle lacks (sql_later/maintain.sql)."""
+    tables = {"REINDEX": "(t|ALL TABLES)", "CLUSTER": "(t|ALL TABLES)", "REFRESH": "ALL TABLES"}.get(statement[:7])
+    is_granted = tables is not None and any(re.match(f"GRANT ALL ON {tables} ", each) for each in case.changes)
+    return is_granted and case.role in ("reader", "member")
+
+
 def _alike(statement: str, case: Case, theirs: str, ours: str) -> bool:
     if statement in MISSING and not theirs:
         return ours.startswith(("0A000", "42501"))
     if statement == KEY_CHECKS and case.changes == ("REVOKE ALL ON t FROM rm_owner",):
         return theirs.startswith("42501") and not ours
+    if "must be owner" in theirs and _has_maintain(statement, case):
+        return not ours
     if " ON ALL " in statement:  # The first table denied depends on the physical order of PostgreSQL's catalog.
         return ours[:5] == theirs[:5]
     if statement == "CREATE MATERIALIZED VIEW rm_empty.w AS SELECT a FROM t" and "schema rm_empty" in ours:

@@ -548,7 +548,7 @@ def _require_lock(client: Client, mode: str, relation: Relation, role: int | Non
     """
     current = client.context.principal
     principal = current if role is None else Principal(current.catalog, role)
-    privilege_codes = "wdD"
+    privilege_codes = "wdD" if principal.owns(relation) else "wdDm"  # An owner's MAINTAIN cannot be revoked.
     if mode == "access share":
         privilege_codes += "r"
     if mode in ("access share", "row share", "row exclusive"):

@@ -38,7 +38,7 @@ from frontend.locks.table import LockConflict, MustRetry, WritesTooMuch
 from frontend.offload.tasks import TICK, WRITABLE, Signal, client_error
 from frontend.services.plans.plan_cache import NO_ARGUMENTS, Arguments, PlannedStatement, result_class, text_bytes
 from frontend.session.commands.audit import note_error
-from frontend.session.commands.large_objects import LargeObjectCall
+from frontend.session.commands.session_calls import SessionCall
 from frontend.session.state.block_state import FAILED
 from frontend.session.state.clock import postgres_now
 from frontend.session.state.portals import Portal, cursor_batches, warn_of_early_effects
@@ -207,10 +207,10 @@ class SessionRoutines:
         rows: Iterable[Sequence[Any]] = self._run(routine, self._compile(routine, site)[0], (text,))
         return rows
 
-    def use_large_objects(self, function: Callable[..., Any], arguments: Sequence[Any]) -> Any:
+    def use_session(self, function: Callable[..., Any], arguments: Sequence[Any]) -> Any:
         if self._is_fetching or self._is_top:
             run = self.cursor_step if self._is_fetching else self._as_statement
-            return run(partial(self.use_large_objects, function, arguments))
+            return run(partial(self.use_session, function, arguments))
         self._stay_in_node()
         if self.tasks.is_attempting or not self.tasks.is_running_here:
             raise MustRetry
@@ -218,7 +218,7 @@ class SessionRoutines:
             self._begin_statement()
         self._effects_count += 1
         try:
-            return function(LargeObjectCall(self._client, self._view), *arguments)
+            return function(SessionCall(self._client, self._view), *arguments)
         finally:
             self.context.known_scope = 0
 
@@ -907,7 +907,7 @@ class SessionRoutines:
 
 ROUTINE_STEPS.add(
     SessionRoutines.steps,
-    SessionRoutines.use_large_objects,
+    SessionRoutines.use_session,
     SessionRoutines._run,
     SessionRoutines._run_plan,
     SessionRoutines._compile,

@@ -66,6 +66,7 @@ from frontend.sql.parser import ast
 from frontend.sql.parser.ast import is_transaction_exit
 from frontend.sql.parser.fingerprint import fingerprint
 from frontend.sql.parser.nonstandard_strings import to_standard
+from frontend.types.collations import shown_locale
 from frontend.wire.client_encoding import CLIENT_ONLY
 from frontend.wire.codec import messages
 from storage.waiting import Pending, WouldBlock, wait
@@ -125,8 +126,8 @@ class Session(Client):
         settings.live.update({name: partial(str, value) for name, value in services.options.facts.items()})
         if "log_lock_waits" in settings.live:  # The node's value is only the default.
             settings.set_base("log_lock_waits", settings.live.pop("log_lock_waits")())
-        settings.live["lc_collate"] = lambda: self.context.catalog.database.locale.collate
-        settings.live["lc_ctype"] = lambda: self.context.catalog.database.locale.ctype
+        settings.live["lc_collate"] = lambda: shown_locale(self.context.catalog.database.locale).collate
+        settings.live["lc_ctype"] = lambda: shown_locale(self.context.catalog.database.locale).ctype
         settings.live["boreal.read_path"] = lambda: self.reads.path
         settings.live["boreal.snapshot"] = partial(snapshot_shown, self.block)
         identity.show_identity(self.context)

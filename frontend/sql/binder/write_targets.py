@@ -149,7 +149,7 @@ def _bind_table(binding: StatementBinding, table: Table, row_ids: tuple[int, ...
         checks = [
             (constraint, bind_in_row(query, binding.stored_expression(constraint.expression), "CHECK"))
             for constraint in table.constraints
-            if constraint.kind == "c" and constraint.expression is not None
+            if constraint.kind == "c" and constraint.expression is not None and constraint.enforced
         ]
         indexes = [
             _bind_index(query, table, index, ids)
@@ -165,7 +165,7 @@ def _bind_table(binding: StatementBinding, table: Table, row_ids: tuple[int, ...
     checked_later = []
     parents = []
     for constraint in table.constraints:
-        if constraint.kind == "f":
+        if constraint.kind == "f" and constraint.enforced:
             other = binding.catalog.table(constraint.foreign_table)
             use_subtree(binding, other)
             checked_later.append(constraint)

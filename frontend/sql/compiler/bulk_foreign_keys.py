@@ -16,6 +16,7 @@ from typing import Any
 from frontend.evaluation.context import Context
 from frontend.sql.compiler import foreign_keys
 from frontend.sql.compiler.foreign_keys import CHUNK, EMPTY, Row, Yields
+from frontend.sql.compiler.periods import PeriodFinder
 from frontend.sql.executor.key_types import is_key_compatible
 from frontend.sql.executor.state import ExecutionState
 from frontend.sql.plan.logical import WriteTarget
@@ -64,6 +65,7 @@ class NewReferences:
         """
         catalog = context.catalog
         finder = foreign_keys.parent_finder(catalog, catalog.table(self.constraint.foreign_table), self.constraint)
+        assert not isinstance(finder, PeriodFinder)  # A period is not among the `_PLAIN` types.
         found: list[tuple[int, Values]] = []
         waiting = iter(self.values.items())
         while some := list(islice(waiting, CHUNK)):

@@ -24,6 +24,7 @@ from frontend.sql.compiler.codegen import Binding, Module, row_bindings
 from frontend.sql.compiler.expressions import plain_function
 from frontend.sql.deparse.stored_text import key_names
 from frontend.sql.executor.spatial import window_for
+from frontend.sql.functions.other_types.ranges import is_empty
 from frontend.sql.plan import logical
 from frontend.transaction.transaction import EXCLUSIVE, Transaction
 from frontend.types.ranges import is_range
@@ -75,7 +76,10 @@ class Exclusion:
 
         Raises:
             LockConflict: Another transaction writes to the group, or changes the conflicting row.
+            SqlError: 23514 if the period of a temporal key is empty.
         """
+        if self._index.temporal_key:
+            self._require_period(row)
         values = self._key_of(row, context)
         if values is None:
             return None
@@ -91,6 +95,12 @@ class Exclusion:
                 transaction.find(other)  # Wait for a transaction that is changing the row.
                 return other
         return None
+
+    def _require_period(self, row: Row) -> None:
+        column = self._table.columns[self._index.key[-1].number - 1]
+        if (period := row[column.number - 1]) is not None and is_empty(period):
+            where = f'column "{column.name}" in relation "{self._table.name}"'
+            raise SqlError("23514", f"empty WITHOUT OVERLAPS value found in {where}")
 
     def _candidates(
         self, transaction: Transaction, values: Values, group: bytes, own: bytes, key: bytes

@@ -35,6 +35,7 @@ from frontend.sql.binder.statement import Query, StatementBinding
 from frontend.sql.binder.stored_expressions import assign
 from frontend.sql.binder.triggers import bind_target
 from frontend.sql.binder.write_targets import default_value, new_row_ids
+from frontend.sql.compiler.periods import PeriodFinder, without_period
 from frontend.sql.compiler.row_writer import expression_function, row_writer, value_text, with_generated
 from frontend.sql.compiler.triggers import NO_ACTION, Event, EventQueue, Firing, Triggers
 from frontend.sql.executor import dml_errors, key_ranges, key_types
@@ -412,7 +413,7 @@ def prefetch_checks(
     entries_at: list[bytes] = []
     for check in checks:
         table, constraint, values = check.table, check.constraint, check.values
-        if None in values or constraint.kind == "x":
+        if None in values or constraint.kind == "x" or constraint.has_period:
             continue
         if constraint.kind == "u":
             entries_at.append(_entries_maker(table, catalog.index(constraint.index))(*values))
@@ -677,10 +678,11 @@ def _check_child_side(
     catalog = context.catalog
     parent = catalog.table(constraint.foreign_table)
     wanted = key_types.in_parent_types(table, parent, constraint, values, context)
-    key = None if wanted is None else parent_finder(catalog, parent, constraint).find(transaction, wanted)
-    if key is None:
+    found = [] if wanted is None else parent_finder(catalog, parent, constraint).find_all(transaction, wanted)
+    if not found:
         raise no_parent(context, table, constraint, values)
-    transaction.lock(key, KEY_SHARE)
+    for key in found:
+        transaction.lock(key, KEY_SHARE)
     return True
 
 
@@ -754,15 +756,15 @@ class ParentFinder:
         key: bytes = self._make_key(*[values[place] for place in self._places])
         return key
 
-    def find(self, transaction: Transaction, values: Sequence[Any]) -> bytes | None:
-        """Return the key of the parent row with `values` (in the parent's types), or None if there is none."""
+    def find_all(self, transaction: Transaction, values: Sequence[Any]) -> list[bytes]:
+        """Return the key of the parent row with `values` (in the parent's types) in a list, which may be empty."""
         key = self.key(values)
         if key is None:
-            return None
+            return []
         found = transaction.get(key)
         if found is None:
-            return None
-        return key if self.index is None else self._rows_at + found
+            return []
+        return [key if self.index is None else self._rows_at + found]
 
 
 class PartitionedFinder:
@@ -787,14 +789,14 @@ class PartitionedFinder:
         finder = self._finder(values)
         return None if finder is None else finder.key(values)
 
-    def find(self, transaction: Transaction, values: Sequence[Any]) -> bytes | None:
+    def find_all(self, transaction: Transaction, values: Sequence[Any]) -> list[bytes]:
         finder = self._finder(values)
-        return None if finder is None else finder.find(transaction, values)
+        return [] if finder is None else finder.find_all(transaction, values)
 
     def find_each(self, transaction: Transaction, wanted: Sequence[Sequence[Any]]) -> list[bytes | None]:
         if transaction.store.is_remote:
             prefetch_keys(transaction, [self.key(values) for values in wanted])
-        return [self.find(transaction, values) for values in wanted]
+        return [next(iter(self.find_all(transaction, values)), None) for values in wanted]
 
 
 EMPTY_SCANS_PER_YIELD = 16
@@ -813,6 +815,9 @@ _entries_makers: dict[int, tuple[int, Index, Callable[..., bytes]]] = {}
 _exclusion_writers: dict[int, tuple[Catalog, RowWriter]] = {}
 """Cache by table OID, valid for one version of the catalog."""
 
+_period_finders: dict[tuple[int, int], tuple[Catalog, PeriodFinder]] = {}
+"""Cache by the OIDs of the constraint and the parent, valid for one version of the catalog."""
+
 _decoders: dict[int, tuple[Table, Callable[[bytes], Row]]] = {}
 """Cache by table OID, validated like `_finders`."""
 
@@ -823,8 +828,15 @@ def _remember(cache: dict[Any, Any], key: object, value: object) -> None:
     cache[key] = value
 
 
-def parent_finder(catalog: Catalog, parent: Table, constraint: Constraint) -> ParentFinder | PartitionedFinder:
+def parent_finder(
+    catalog: Catalog, parent: Table, constraint: Constraint
+) -> ParentFinder | PartitionedFinder | PeriodFinder:
     """Return the object that looks up the rows which a foreign key references."""
+    if constraint.has_period:
+        made_for, finder = _period_finders.get(cached_as := (constraint.oid, parent.oid), (None, None))
+        if finder is None or made_for is not catalog:
+            _remember(_period_finders, cached_as, (catalog, finder := PeriodFinder(catalog, parent, constraint)))
+        return finder
     return (_table_finder if parent.partition_key is None else PartitionedFinder)(catalog, parent, constraint)
 
 
@@ -868,12 +880,13 @@ def _unique_index(catalog: Catalog, parent: Table, constraint: Constraint) -> In
 def _check_parent_side(transaction: Transaction, context: Context, check: PendingCheck) -> Yields:
     constraint, values, parent = check.constraint, check.values, check.table
     catalog = context.catalog
-    if not check.restricts and parent_finder(catalog, parent, constraint).find(transaction, values) is not None:
+    if not check.restricts and parent_finder(catalog, parent, constraint).find_all(transaction, values):
         return  # Another row now has the key.
     child = _owner(catalog, parent, constraint)
     if child is None:
         return
-    for row in children(transaction, context, child, constraint, values):
+    find = _uncovered_children if constraint.has_period else children
+    for row in find(transaction, context, child, constraint, values):
         if row is None:
             yield EMPTY
             continue
@@ -891,6 +904,27 @@ def _check_parent_side(transaction: Transaction, context: Context, check: Pendin
         )
         error.violating_key = row[0]
         raise error
+
+
+def _uncovered_children(
+    transaction: Transaction, context: Context, child: Table, constraint: Constraint, values: tuple[Any, ...]
+) -> Iterator[tuple[bytes, Row] | None]:
+    """Yield like `children` the rows that referenced a parent with `values`, and whose periods are not covered now.
+
+    The parents that still cover a row are locked, so that no concurrent transaction can rely on this parent instead.
+    """
+    parent = context.catalog.table(constraint.foreign_table)
+    finder = parent_finder(context.catalog, parent, constraint)
+    assert isinstance(finder, PeriodFinder)
+    for item in children(transaction, context, child, without_period(constraint), values[:-1]):
+        period = None if item is None else item[1][constraint.columns[-1] - 1]
+        if period is not None and finder.overlap(period, values[-1]):
+            found = finder.find_all(transaction, (*values[:-1], period))
+            for key in found:
+                transaction.lock(key, KEY_SHARE)
+            yield None if found else item
+        elif item is None:
+            yield None
 
 
 def _owner(catalog: Catalog, parent: Table, constraint: Constraint) -> Table | None:

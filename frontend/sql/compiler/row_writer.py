@@ -146,12 +146,14 @@ class RowWriter:
         self.without_entries = [bound for bound in others if bound.index.structure == "none"]
 
         # A foreign key can reference the primary key, or a unique index that is immediate, complete and on plain
-        # columns.
+        # columns, or a temporal key.
         self.referable = frozenset(self.table.row_key).union(
             *[
                 [part.number for part in bound.index.key]
                 for bound in self.secondary
-                if bound.index.exclusive and bound.predicate is None and all(part.number for part in bound.index.key)
+                if (bound.index.exclusive or bound.index.temporal_key)
+                and bound.predicate is None
+                and all(part.number for part in bound.index.key)
             ]
         )
 
@@ -330,13 +332,16 @@ class RowWriter:
 
     def not_null_violation(self, row: Row, context: Context | None) -> SqlError:
         """Build the 23502 error for the first NOT NULL column that is NULL in `row`."""
-        number = min(each for each in (*self.target.not_null, *self.table.row_key) if row[each - 1] is None)
+        checked = [each.columns[0] for each in self.table.constraints if each.is_not_null]
+        number = min(each for each in (*self.target.not_null, *self.table.row_key, *checked) if row[each - 1] is None)
         name = self.table.columns[number - 1].name
         message = f'null value in column "{name}" of relation "{self.table.name}" violates not-null constraint'
         return self._error("23502", message, context, detail=self._failing_row(row, context), column=name)
 
     def check_violation(self, name: str, row: Row, context: Context | None) -> SqlError:
-        """Build the 23514 error for a row that violates the CHECK constraint `name`."""
+        """Build the 23514 error for a row that violates the CHECK constraint `name`, or 23502 for NOT NULL."""
+        if any(each.name == name and each.is_not_null for each in self.table.constraints):
+            return self.not_null_violation(row, context)
         message = f'new row for relation "{self.table.name}" violates check constraint "{name}"'
         return self._error("23514", message, context, detail=self._failing_row(row, context), constraint=name)
 

@@ -440,7 +440,7 @@ class Removal:
         # Unlike a partition, an inheritance child is not a part of its parent. A self-reference is a part.
         if isinstance(relation, Table):
             yield from [DropTarget("relation", child) for child in relation.children]
-            for referencing, constraint in references_to(self.catalog, relation):
+            for referencing, constraint in references_to(self.catalog, relation, only_enforced=False):
                 if referencing.oid != item.oid:
                     yield DropTarget("constraint", referencing.oid, constraint.oid)
         if isinstance(relation, Table | View):

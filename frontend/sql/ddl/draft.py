@@ -56,9 +56,10 @@ from typing import NamedTuple
 
 import msgspec
 
+from frontend.access.acl import named_roles
 from frontend.errors import SqlError, unsupported
 from frontend.locks.table import MustRetry
-from frontend.sql.ddl.format_gate import require_readable
+from frontend.sql.ddl.format_gate import older_nodes, require_readable
 from frontend.transaction.schema_checks import check_id, parts_id
 from frontend.transaction.temporary import own_versions
 from frontend.transaction.transaction import KEY_SHARE, Transaction
@@ -345,26 +346,6 @@ def _used_oids(catalog: Catalog) -> Iterable[int]:
                 yield policy.oid
 
 
-def named_roles(item: CatalogObject | None) -> set[int]:
-    """Return the OIDs of the roles that an object refers to: as owner, grantee, grantor, group or a policy's target."""
-    if item is None or isinstance(item, Index):  # An index has the owner of its table, and no privileges.
-        return set()
-    if isinstance(item, Role):
-        return {oid for each in item.member_of for oid in (each.role, each.grantor)}
-
-    # Any other object has an owner and an ACL. Some kinds have more ACLs, or name roles outside them.
-    found, acls = {item.owner}, [item.acl]
-    if isinstance(item, Table | View):
-        acls += [column.acl for column in item.columns]
-    if isinstance(item, Table):
-        found.update(*[policy.roles for policy in item.policies])
-    if isinstance(item, Database):
-        found.update([each.role for each in item.default_acls])
-        acls += [each.acl for each in item.default_acls] + [each.acl for each in item.builtin_acls]
-    # An ACL entry begins with its grantee and grantor.
-    return found.union(*[entry[:2] for acl in acls for entry in acl or ()])
-
-
 def _require_few_fields(item: Table | CompositeType) -> None:
     """Raise 54000 if a record's `Column.fields`, which grow exponentially with nesting, are too many or too deep."""
     level = [column.fields for column in (item.columns if isinstance(item, Table) else item.attributes)]
@@ -560,6 +541,10 @@ class CatalogDraft:
     def put(self, *items: CatalogObject) -> None:
         """Create the objects, replacing any existing objects with the same OIDs."""
         self.apply({item.oid: item for item in items})
+
+    def is_readable(self, record_format: int) -> bool:
+        """Check whether all nodes of the cluster can read records of this format."""
+        return not older_nodes(record_format, self._base, self._node_formats)
 
     def hold(self, item: CatalogObject) -> None:
         """Write an object unchanged, so that concurrent DDL on it waits or conflicts as if it had changed."""

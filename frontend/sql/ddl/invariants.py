@@ -14,12 +14,15 @@ from frontend.builtin.lookup import functions_named, with_inner_types
 from frontend.errors import SqlError
 from frontend.sql.binder.range_constructors import constructors_of
 from frontend.sql.ddl.draft import TYPE_NAMES, CatalogDraft, member_name_key, plain_name_key
+from frontend.sql.ddl.stored.definitions import meaning_in
 from frontend.sql.ddl.table_parts.columns import SYSTEM_COLUMN_NAMES
+from frontend.types.pg_type import pg_type_rows
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import (
     FIRST_USER_OID,
     CatalogObject,
     CompositeType,
+    Domain,
     Extension,
     Routine,
     Table,
@@ -28,6 +31,7 @@ from storage.catalog.objects import (
     View,
     is_temporary,
 )
+from storage.catalog.partitions import parents_of
 
 
 def check(draft: CatalogDraft, before: Catalog, oids: Iterable[int]) -> None:
@@ -67,6 +71,24 @@ def _parts(item: CatalogObject | None) -> set[int]:
     return {oid for oid in found if oid >= FIRST_USER_OID}
 
 
+def _virtual_column_violations(catalog: Catalog, table: Table) -> Iterator[tuple[str, str]]:
+    """Yield the uses of virtual columns that PostgreSQL could not restore, or in which stored values would differ."""
+    for column in [each for each in table.columns if each.is_virtual and not each.dropped]:
+        if column.type not in pg_type_rows():
+            kind = "domain" if isinstance(catalog.objects.get(column.type), Domain) else "user-defined"
+            yield "0A000", f'virtual generated column "{column.name}" cannot have a {kind} type'
+        if any(each.kind == "f" and column.number in each.columns for each in table.constraints):
+            yield "0A000", "foreign key constraints on virtual generated columns are not supported"
+
+        # A query of the parent would apply the parent's expression in PostgreSQL, but reads the stored values here.
+        children = map(catalog.table, (*table.children, *[each.table for each in table.partitions]))
+        for other in (*parents_of(catalog, table), *children):
+            texts = [each.default for each in other.columns if each.name == column.name and not each.dropped]
+            if texts and meaning_in(catalog, other, texts[0]) != meaning_in(catalog, table, column.default):
+                subject = f'a virtual generated column "{column.name}" with different expressions in parent and child'
+                yield "0A000", f"{subject} is not supported"
+
+
 def _violations(catalog: Catalog, item: CatalogObject) -> Iterator[tuple[str, str]]:
     """Yield (SQLSTATE, message) for each rule that an object breaks."""
     if isinstance(item, Table):
@@ -76,6 +98,9 @@ def _violations(catalog: Catalog, item: CatalogObject) -> Iterator[tuple[str, st
         for name, count in Counter([each.name for each in item.all_constraints]).items():
             if count > 1:
                 yield "42710", f'constraint "{name}" for relation "{item.name}" already exists'
+        if sum([each.is_declared_primary for each in catalog.indexes_of(item)]) > 1:
+            yield "42P16", f'multiple primary keys for table "{item.name}" are not allowed'
+        yield from _virtual_column_violations(catalog, item)
     elif isinstance(item, View):
         # OR REPLACE can add a column whose type contains the view's own row type.
         if any(each.oid == item.oid for each in with_inner_types(catalog, [each.type for each in item.columns])):

@@ -70,7 +70,7 @@ FOREIGN_KEY_LEVEL = _LEVELS["add foreign key"]
 
 _RECURSIVE_ACTIONS = (
     "add column", "drop column", "alter column type", "set not null", "add constraint", "drop constraint",
-    "validate constraint",
+    "validate constraint", "alter constraint", "set expression",
 )  # fmt: skip
 """The actions that may scan partitions and children, which must all be locked before the first scan."""
 
@@ -118,6 +118,8 @@ def lock_named(environment: DdlEnvironment, statement: ast.Statement) -> set[int
         privilege = "D"
     elif isinstance(statement, ast.CreateTrigger):
         privilege = "t"
+    elif isinstance(statement, ast.Cluster | ast.RefreshMaterializedView | ast.Reindex):
+        privilege = "m"
     transaction, checks = environment.transaction, environment.transaction.schema_checks
     assert checks is not None
     lock_count, check_count = len(transaction.locked_keys), len(checks)

@@ -268,6 +268,15 @@ def _returned_version(node: ast.Insert | ast.Update | ast.Delete) -> str | None:
     return min(qualifiers & {"old", "new"} - names, default=None)
 
 
+def _newer_constraint(node: ast.Constraint) -> str | None:
+    clauses = {
+        "VIRTUAL": node.is_virtual, "ENFORCED": node.enforced is not None,
+        "PERIOD" if node.kind == "foreign key" else "WITHOUT": node.has_period,
+        "NOT": node.kind == "not null" and node.columns, "NO": node.kind == "not null" and node.no_inherit,
+    }  # fmt: skip
+    return next((name for name, written in clauses.items() if written), None)
+
+
 def _text_search_configuration(node: ast.FunctionCall) -> str | None:
     if _builtin_function(node) not in _TEXT_SEARCH or len(node.arguments) != 2:
         return None
@@ -364,6 +373,10 @@ SYNTAX_RULES = (
          "{} clause not supported for CREATE TABLE", ast.CreateTable, _table_clause),
     _inferred("`COLLATE` on a column, domain or index key", "COLLATE clause not supported",
               (ast.ColumnDefinition, ast.CreateDomain, ast.IndexElement), lambda node: node.collation),
+    _inferred("Virtual generated columns, `ENFORCED`, temporal keys, and PostgreSQL 18's forms of `NOT NULL`",
+              'syntax error at or near "{}"', ast.Constraint, _newer_constraint, "42601"),
+    _inferred("The `MAINTAIN` privilege", 'unrecognized privilege type "maintain"', ast.Privilege,
+              lambda node: node.name == "maintain", "42601"),
     _inferred("Exclusion constraints", "EXCLUDE constraint not supported", ast.Constraint,
               lambda node: node.kind == "exclusion"),
     Rule("`serial` columns", 'type "{}" does not exist', ast.ColumnDefinition,

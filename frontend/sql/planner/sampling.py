@@ -153,6 +153,30 @@ def analyzed_column(column: Column, values: Sequence[Any], rows: int) -> ColumnS
     )
 
 
+def with_known_values(
+    statistics: ColumnStatistics, column: Column, common: Sequence[tuple[Any, float]], bounds: Sequence[Any]
+) -> ColumnStatistics:
+    """Return `statistics` with values from another server, reduced to those that `analyzed_column` would keep.
+
+    Args:
+        common: (value, fraction of the rows) of the most common values.
+        bounds: The bounds of an equi-depth histogram. They are sorted again, since they may follow a collation.
+    """
+    values = [*[value for value, _ in common], *bounds]
+    if column.fields or not is_indexable(column.type) or sum(map(value_bytes, values)) > VALUE_BYTES_MAX * len(values):
+        common, bounds = (), ()
+    common = sorted(common, key=lambda pair: -pair[1])[:COMMON_MAX]
+    histogram = _histogram(sorted(bounds, key=sort_key(column.type))) if bounds else []
+    known = [*[value for value, _ in common], *histogram]
+    return msgspec.structs.replace(
+        statistics,
+        frequencies=tuple([share for _, share in common]),
+        values=row_encoder([column] * len(known))(known) if known else b"",
+        values_count=len(known),
+        type=column.type,
+    )
+
+
 def _width(value: object) -> int:
     return len(value) if isinstance(value, str | bytes) else 8
 

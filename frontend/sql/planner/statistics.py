@@ -77,6 +77,17 @@ def record(transaction: Transaction, table: Table, analysis: Analysis) -> None:
     transaction.put(key, encode_row([analysis.rows, _encode_analysis(analysis)]), UNCHECKED)
 
 
+def stored_for_update(transaction: Transaction, table: Table) -> Analysis | None:
+    """Return the table's stored statistics, if any. Concurrent changes to them then wait or conflict."""
+    key = statistics_key(table)
+    if not is_temporary(table.oid):
+        transaction.lock(key + b"\0", int(LockStrength.EXCLUSIVE))  # It lies in the range that `record` reads.
+    if (data := transaction.get(key)) is None:
+        return None
+    rows, encoded = _decode(data)
+    return Analysis(rows) if encoded is None else _decode_analysis(encoded)
+
+
 def forget_columns(transaction: Transaction, table: Table, numbers: set[int]) -> None:
     """Remove the stored statistics of rewritten columns, and of all expressions, because they quote former values."""
     data = transaction.get(key := statistics_key(table))

@@ -17,25 +17,25 @@ from frontend.types.collations import (
     builtin_collations,
     collation_by_oid,
     collation_names,
+    shown_locale,
     with_version,
 )
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import PG_CATALOG_OID, Collation, Database
 
 _UTF8, _ANY_ENCODING = 6, -1
+PROVIDER_CODES = {"builtin": "b", "icu": "i", "libc": "c"}
 
 
 def _row(item: Collation) -> Row:
     locale = item.locale
-    if item.oid == DEFAULT_COLLATION:
-        provider = "d"
-    else:
-        provider = "i" if locale.icu else "c"
+    shown = shown_locale(locale)
+    provider = "d" if item.oid == DEFAULT_COLLATION else PROVIDER_CODES[shown.provider]
     names = (locale.collate, locale.ctype) if provider == "c" else (None, None)
-    is_for_all = provider != "c" or (item.schema == PG_CATALOG_OID and item.name in ("C", "POSIX"))
+    is_for_all = provider in "di" or (item.schema == PG_CATALOG_OID and item.name in ("C", "POSIX"))
     return (
         item.oid, item.name, item.schema, item.owner, provider, locale.is_deterministic,
-        _ANY_ENCODING if is_for_all else _UTF8, *names, locale.icu or None, locale.rules or None,
+        _ANY_ENCODING if is_for_all else _UTF8, *names, shown.name, locale.rules or None,
         locale.version or None,
     )  # fmt: skip
 

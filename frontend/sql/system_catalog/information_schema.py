@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from functools import cache
 from typing import Any
 
-from frontend.access.acl import ALL_PRIVILEGES, PUBLIC, Acl, access_of, merged, parse_privileges
+from frontend.access.acl import ALL_PRIVILEGES, MAINTAIN, PUBLIC, Acl, access_of, merged, parse_privileges
 from frontend.access.memberships import roles_of
 from frontend.builtin import catalog_rows
 from frontend.evaluation.context import Context
@@ -480,8 +480,9 @@ def _table_privileges(context: Context, objects: Objects) -> Iterator[Row]:
     database = context.database_name
     for schema, item in _relations(context, objects):
         for grantor, grantee, letter, grantable in granted(context.catalog, access_of(item).acl, item.owner):
-            privilege = PRIVILEGES_BY_CODE[letter]
-            yield (grantor, grantee, database, schema, item.name, privilege, grantable, _yes(letter == "r"))
+            if letter != MAINTAIN:  # The SQL standard does not have it.
+                privilege = PRIVILEGES_BY_CODE[letter]
+                yield (grantor, grantee, database, schema, item.name, privilege, grantable, _yes(letter == "r"))
 
 
 @rows_by_object(SCHEMA, "column_privileges", "role_column_grants", keys=("table_name",))

@@ -195,6 +195,12 @@ def constraint_definition(
     context: Context, table: Table | Domain, constraint: Constraint, *, readable: bool = False
 ) -> str:
     """Return a constraint's definition, as pg_get_constraintdef does. `readable` selects pretty-printing."""
+    validity = " NOT VALID" * (not constraint.validated) if constraint.enforced else " NOT ENFORCED"
+    if constraint.is_not_null:
+        assert isinstance(table, Table)
+        text = f"NOT NULL {column_list(table.columns, constraint.columns)}"
+        return text + " NO INHERIT" * constraint.no_inherit + validity
+
     # A check is never deferrable. As in PostgreSQL, its condition has its own parentheses unless it is a call.
     if constraint.kind == "c":
         condition = expression_text(context, constraint.expression or "", table)
@@ -204,8 +210,7 @@ def constraint_definition(
             condition = pretty(condition)
         if isinstance(table, Domain):  # Pretty-printing turns VALUE into lowercase, like a column name.
             condition = _VALUE.sub(lambda match: match[0].upper() if match[0] == "value" else match[0], condition)
-        text = f"CHECK ({condition})"
-        return text + " NO INHERIT" * constraint.no_inherit + " NOT VALID" * (not constraint.validated)
+        return f"CHECK ({condition})" + " NO INHERIT" * constraint.no_inherit + validity
 
     timing = " DEFERRABLE" * constraint.deferrable + " INITIALLY DEFERRED" * constraint.initially_deferred
     if constraint.kind == "t":
@@ -227,10 +232,9 @@ def constraint_definition(
             text = _exclusion_definition(context, table, catalog.index(constraint.index), readable=readable)
         case _:
             target = catalog.table(constraint.foreign_table)
-            text = (
-                f"FOREIGN KEY ({column_list(table.columns, constraint.columns)}) REFERENCES "
-                f"{relation_text(context, target)}({column_list(target.columns, constraint.foreign_columns)})"
-            )
+            own = _key_columns(table, constraint.columns, has_period=constraint.has_period)
+            referenced = _key_columns(target, constraint.foreign_columns, has_period=constraint.has_period)
+            text = f"FOREIGN KEY ({own}) REFERENCES {relation_text(context, target)}({referenced})"
             if constraint.match_full:
                 text += " MATCH FULL"
             if constraint.on_update != "a":
@@ -239,10 +243,22 @@ def constraint_definition(
                 text += f" ON DELETE {_ACTIONS[constraint.on_delete]}"
                 if constraint.on_delete_columns:
                     text += f" ({column_list(table.columns, constraint.on_delete_columns)})"
-    return text + timing + " NOT VALID" * (not constraint.validated)
+    return text + timing + validity
+
+
+def _key_columns(table: Table, numbers: tuple[int, ...], *, has_period: bool) -> str:
+    if not has_period:
+        return column_list(table.columns, numbers)
+    return f"{column_list(table.columns, numbers[:-1])}, PERIOD {column_list(table.columns, numbers[-1:])}"
 
 
 def _exclusion_definition(context: Context, table: Table, index: Index, *, readable: bool) -> str:
+    if index.temporal_key:
+        kind = (
+            "PRIMARY KEY" if index.temporal_key == "p" else "UNIQUE" + " NULLS NOT DISTINCT" * index.nulls_not_distinct
+        )
+        columns = column_list(table.columns, [part.number for part in index.key])
+        return f"{kind} ({columns} WITHOUT OVERLAPS){_included(table, index)}{_options(index)}"
     parts = [
         f"{key_definition(context, table, part, index.method, readable=readable)}"
         f" WITH {operator_text(context, operator, part.type)}"
@@ -370,7 +386,7 @@ def index_definition(context: Context, index: Index, *, qualified: bool = True) 
     # Without quotes, the statement would be read as CREATE INDEX ASYNC.
     index_name = '"async"' if index.name == "async" else quote_identifier(index.name)
     text = (
-        f"CREATE {'UNIQUE ' if index.unique else ''}INDEX {index_name} ON {name} USING "
+        f"CREATE {'UNIQUE ' if index.unique or index.temporal_key else ''}INDEX {index_name} ON {name} USING "
         f"{index.method} ({', '.join(keys)})"
     )
     text += _included(table, index) + " NULLS NOT DISTINCT" * index.nulls_not_distinct + _options(index)

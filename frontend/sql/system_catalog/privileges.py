@@ -15,6 +15,7 @@ PRIVILEGES_BY_CODE = {
     "C": "CREATE",
     "c": "CONNECT",
     "T": "TEMPORARY",
+    "m": "MAINTAIN",
     "H": "HISTORY",
     "s": "SET",
     "A": "ALTER SYSTEM",

@@ -188,7 +188,7 @@ def identity_index(catalog: Catalog, table: Table) -> Index | None:
     This is the primary key's index by default, or the index set by ALTER TABLE for as long as it exists.
     """
     if table.replica_identity == "d":
-        return next((index for index in catalog.indexes_of(table) if index.primary), None)
+        return next((index for index in catalog.indexes_of(table) if index.is_declared_primary), None)
     if table.replica_identity == "i" and table.replica_index in table.indexes:
         return catalog.index(table.replica_index)
     return None

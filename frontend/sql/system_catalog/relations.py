@@ -268,7 +268,7 @@ def _column_row(relation: int, column: Column, acl: list[str] | None, is_local: 
         relation, column.name, 0 if dropped else column.type, layout.length, column.number, -1, column.typmod,
         int(_is_array(column.type)), layout.by_value, layout.alignment, column.stored or layout.storage,
         column.compressed, column.not_null, column.default is not None, missing is not None,
-        column.identity, "s" if column.generated else "", dropped, is_local, parents,
+        column.identity, "v" if column.is_virtual else "s" * column.generated, dropped, is_local, parents,
         0 if dropped else column.statistics_target, column.collation, acl,
         [f"{option}={value}" for option, value in column.options.items()] if column.options else None, None, missing,
     )  # fmt: skip
@@ -485,9 +485,9 @@ def _pg_index(context: Context, objects: Objects) -> Iterator[Row]:
             item.table,
             len(item.key) + len(item.include),
             len(item.key),
-            item.unique,
+            item.unique or bool(item.temporal_key),
             item.nulls_not_distinct,
-            item.primary,
+            item.is_declared_primary,
             bool(item.operators),
             constraint is None or not constraint.deferrable,  # indimmediate
             table.clustered_on == item.oid,

@@ -10,9 +10,11 @@ import zlib
 from collections.abc import Iterator
 
 from frontend.evaluation.context import Context
+from frontend.sql.system_catalog.collations import PROVIDER_CODES
 from frontend.sql.system_catalog.object_ddl import acl_texts
 from frontend.sql.system_catalog.registry import Row, rows_of
 from frontend.types.catalog_timestamps import parse_catalog_timestamp
+from frontend.types.collations import shown_locale
 from storage.catalog.objects import DATABASE_OID, Role
 
 HIDDEN_PASSWORD = "********"
@@ -98,11 +100,11 @@ def _pg_auth_members(context: Context) -> Iterator[Row]:
 @rows_of("pg_catalog", "pg_database", from_catalog=False)
 def _pg_database(context: Context) -> Iterator[Row]:
     for database in context.catalog.databases:
-        locale = database.locale
+        locale, shown = database.locale, shown_locale(database.locale)
         yield (
-            database.oid, database.name, database.owner, 6, "i" if locale.icu else "c", database.is_template,
-            database.allows_connections, database.connection_limit, 0, 1, 1663, locale.collate, locale.ctype,
-            locale.icu or None, locale.rules or None, locale.version or None, acl_texts(context.catalog, database.acl),
+            database.oid, database.name, database.owner, 6, PROVIDER_CODES[shown.provider], database.is_template,
+            database.allows_connections, database.connection_limit, 0, 1, 1663, shown.collate, shown.ctype,
+            shown.name, locale.rules or None, locale.version or None, acl_texts(context.catalog, database.acl),
         )  # fmt: skip
 
 

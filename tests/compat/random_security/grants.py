@@ -6,6 +6,7 @@ Random roles run them. The order of the entries in an ACL is not compared, nor w
 from __future__ import annotations
 
 import random
+import re
 from collections.abc import Iterator
 
 import psycopg
@@ -75,7 +76,8 @@ def _run(session: Session, sql: str) -> tuple[set[str], str]:
         session.connection.execute(f"SAVEPOINT step; {sql}; RESET ROLE".encode())
     except psycopg.Error as error:  # `Session.run` would raise PostgreSQL's XX000 for "no possible grantors".
         return {"error"}, str(error)
-    return set(session.values(_STATE)), ""
+    # GRANT ALL includes MAINTAIN, which the oracle's release does not have.
+    return {re.sub(r"m\*?/", "/", each) for each in session.values(_STATE)}, ""
 
 
 def _is_intended(sql: str, seen: set[str], right: set[str], error: str, is_warned: bool) -> bool:

@@ -54,7 +54,6 @@ CREATE TABLE shift_copy (LIKE shift INCLUDING ALL);
 ALTER TABLE shift RENAME CONSTRAINT one_at_a_time TO no_overlap;
 SELECT conname, pg_get_constraintdef(oid) FROM pg_constraint WHERE conrelid::regclass::text LIKE 'shift%' ORDER BY 1;
 CREATE TABLE shifts (id int, hours int4range, net inet) PARTITION BY LIST (id);
-ALTER TABLE shifts ADD EXCLUDE (id WITH =);
 ALTER TABLE shifts ATTACH PARTITION shift DEFAULT;
 INSERT INTO shifts SELECT 7, NULL, NULL FROM generate_series(1, 2);
 INSERT INTO shifts VALUES (8, '[5,6)');

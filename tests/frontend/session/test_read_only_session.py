@@ -176,6 +176,7 @@ def generated() -> Iterator[str]:
     for name in sorted(WITH_EFFECTS):
         for proc in procs_by_name(name):
             types = [type_name(oid) for oid in proc.argument_types[: proc.argument_count - proc.default_count]]
+            types = ["text" if each == "any" else each for each in types]
             arguments = ", ".join(f"'{values.get(each, 1)}'::{each}" for each in types)
             yield f"SELECT {name.removeprefix('pg_stat_statements.')}({arguments})"
 

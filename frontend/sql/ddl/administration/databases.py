@@ -43,6 +43,7 @@ _LOCALE_OPTIONS = (
     "lc_collate",
     "lc_ctype",
     "locale_provider",
+    "builtin_locale",
     "icu_locale",
     "icu_rules",
     "collation_version",

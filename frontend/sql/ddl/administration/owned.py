@@ -7,7 +7,7 @@ from itertools import islice
 
 import msgspec
 
-from frontend.access.acl import GRANTABLE_PRIVILEGES, Access, Acl, AclKind, owned_by, revoked
+from frontend.access.acl import GRANTABLE_PRIVILEGES, Access, Acl, AclKind, named_roles, owned_by, revoked
 from frontend.access.privileges import Principal
 from frontend.errors import SqlError
 from frontend.sql.ddl import names
@@ -15,7 +15,6 @@ from frontend.sql.ddl.administration import large_objects
 from frontend.sql.ddl.administration.databases import change_database_owner
 from frontend.sql.ddl.administration.publications import change_publication_owner
 from frontend.sql.ddl.dependencies import DropTarget, Removal, describe_relation
-from frontend.sql.ddl.draft import named_roles
 from frontend.sql.ddl.environment import DdlEnvironment, as_generator, executes
 from frontend.sql.ddl.grants import default_privileges, role_grants
 from frontend.sql.ddl.grants.privileges import best_grantor

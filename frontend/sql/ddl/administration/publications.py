@@ -14,7 +14,7 @@ import msgspec
 
 from frontend.access.acl import owned_by
 from frontend.access.privileges import Principal, not_owner, object_kind
-from frontend.errors import SqlError
+from frontend.errors import SqlError, unsupported
 from frontend.evaluation.context import plain_context
 from frontend.settings.settings import split_identifiers
 from frontend.sql.binder.from_items import cannot_open_index
@@ -205,6 +205,9 @@ def _with_options(publication: Publication, options: Sequence[Option]) -> Public
             changes |= _operations(option.value)
         elif option.name == "publish_via_partition_root":
             changes["via_root"] = boolean_option(option.name, option.value)
+        elif option.name == "publish_generated_columns":
+            if str(option.value).lower() != "none":
+                raise unsupported("publish_generated_columns with a value other than none")
         else:
             raise SqlError("42601", f'unrecognized publication parameter: "{option.name}"')
     return msgspec.structs.replace(publication, **changes)

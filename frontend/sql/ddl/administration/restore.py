@@ -13,6 +13,7 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from frontend.access.acl import named_roles
 from frontend.access.privileges import denied
 from frontend.builtin.installed_extensions import installed_functions
 from frontend.builtin.lookup import column_shapes, with_inner_types
@@ -20,7 +21,6 @@ from frontend.errors import SqlError, unsupported
 from frontend.locks.modes import ACCESS_EXCLUSIVE
 from frontend.sql.ddl import names
 from frontend.sql.ddl.administration.templates import Renumbering, new_numbers, oids_in
-from frontend.sql.ddl.draft import named_roles
 from frontend.sql.ddl.environment import DdlEnvironment, Steps, Work, executes
 from frontend.sql.ddl.sequence_allocator import position_in, state_key
 from frontend.sql.ddl.stored.definitions import record_of, with_references
@@ -231,7 +231,7 @@ class _Restoration:
                     environment, parent, [parent.columns[n - 1] for n in key.foreign_columns]
                 )
                 constraints.check_persistence(table, parent)
-                if not catalog.index(key.index).exclusive:
+                if not catalog.index(key.index).immediate:
                     raise self._refusal(table, f'the key of table "{parent.name}" has become deferrable')
 
     def prepare_truncated(self, old: Table) -> Work:
@@ -294,7 +294,7 @@ class _Restoration:
 def _must_hold(constraint: Constraint, old: Table, table: Table) -> bool:
     """Check whether the rows of `old` must meet a constraint of `table`. They may violate one that was NOT VALID."""
     is_new = old.oid == table.oid and all(each.oid != constraint.oid for each in old.constraints)
-    return constraint.validated or is_new
+    return constraint.validated or (is_new and constraint.enforced)
 
 
 def _own_oids(table: Table) -> Iterator[int]:

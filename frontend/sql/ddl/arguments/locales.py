@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from frontend.errors import SqlError
 from frontend.types import collations
-from frontend.types.collations import check_locale_name, with_version
+from frontend.types.collations import check_locale_name, shown_locale, with_version
 from frontend.types.collators import Collator
 from storage.catalog.objects import Locale
 
@@ -37,13 +37,14 @@ def standard_tag(environment: DdlEnvironment, name: str) -> str:
 def database_locale(environment: DdlEnvironment, template: Locale, given: Mapping[str, str]) -> Locale:
     """Return the locale that the options of CREATE DATABASE give, with those of the template as defaults."""
     # A specific option takes precedence over LOCALE, and LOCALE over the template.
-    collate = given.get("lc_collate", given.get("locale", template.collate))
-    ctype = given.get("lc_ctype", given.get("locale", template.ctype))
-    provider = given.get("locale_provider", "icu" if template.icu else "libc").lower()
-    if provider not in ("icu", "libc"):
+    default = shown_locale(template)
+    collate = given.get("lc_collate", given.get("locale", default.collate))
+    ctype = given.get("lc_ctype", given.get("locale", default.ctype))
+    provider = given.get("locale_provider", default.provider).lower()
+    if provider not in ("builtin", "icu", "libc"):
         raise SqlError("42P17", f"unrecognized locale provider: {given['locale_provider']}")
 
-    # The libc names are checked under either provider, since an ICU database has them too.
+    # The libc names are checked under every provider, as in PostgreSQL.
     for category, name in (("LC_COLLATE", collate), ("LC_CTYPE", ctype)):
         if not check_locale_name(name):
             hint = "If the locale name is specific to ICU, use ICU_LOCALE." if provider == "icu" else LOCALE_HINT
@@ -57,6 +58,14 @@ def database_locale(environment: DdlEnvironment, template: Locale, given: Mappin
         tag = name if name == template.icu else standard_tag(environment, name)  # The template's tag is taken as it is.
         locale = replace(locale, icu=tag, rules=given.get("icu_rules", template.rules))
         Collator(locale).check(is_trusted=environment.context.principal.is_superuser)
+    if provider == "builtin":
+        inherited = default.name if default.provider == provider else None
+        name = given.get("builtin_locale", given.get("locale", inherited or ""))
+        if not name:
+            raise SqlError("22023", "LOCALE or BUILTIN_LOCALE must be specified")
+        locale = collations.builtin_locale(name)
+    elif "builtin_locale" in given:
+        raise SqlError("42P17", "BUILTIN_LOCALE cannot be specified unless locale provider is builtin")
     for option, what in (("icu_locale", "ICU locale"), ("icu_rules", "ICU rules")):
         if option in given and provider != "icu":
             raise SqlError("42P17", f"{what} cannot be specified unless locale provider is ICU")
@@ -65,11 +74,12 @@ def database_locale(environment: DdlEnvironment, template: Locale, given: Mappin
 
 def require_template_locale(new: Locale, template: Locale) -> None:
     """Raise 22023 unless a new database has the locale of its template, in which the template's indexes are built."""
+    wanted, found = shown_locale(new), shown_locale(template)
     for what, mine, theirs in (
-        ("collation", new.collate, template.collate),
-        ("LC_CTYPE", new.ctype, template.ctype),
-        ("locale provider", "icu" if new.icu else "libc", "icu" if template.icu else "libc"),
-        ("ICU locale", new.icu, template.icu),
+        ("collation", wanted.collate, found.collate),
+        ("LC_CTYPE", wanted.ctype, found.ctype),
+        ("locale provider", wanted.provider, found.provider),
+        ("ICU locale" if new.icu else "builtin locale", wanted.name or "", found.name or ""),
         ("ICU collation rules", new.rules, template.rules),
     ):
         if collations.normalized_name(mine) != collations.normalized_name(theirs):

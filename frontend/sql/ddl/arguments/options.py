@@ -20,6 +20,7 @@ _Range = tuple[float, float]
 _AUTOVACUUM: dict[str, str | _Range] = {
     "autovacuum_enabled": _BOOLEAN,
     "autovacuum_vacuum_threshold": (0, 2**31 - 1),
+    "autovacuum_vacuum_max_threshold": (-1, 2**31 - 1),
     "autovacuum_vacuum_insert_threshold": (-1, 2**31 - 1),
     "autovacuum_analyze_threshold": (0, 2**31 - 1),
     "autovacuum_vacuum_cost_limit": (1, 10000),
@@ -34,6 +35,7 @@ _AUTOVACUUM: dict[str, str | _Range] = {
     "autovacuum_multixact_freeze_max_age": (10**4, 2 * 10**9),
     "autovacuum_multixact_freeze_table_age": (0, 2 * 10**9),
     "log_autovacuum_min_duration": (-1, 2**31 - 1),
+    "vacuum_max_eager_freeze_failure_rate": (0.0, 1.0),
     "vacuum_truncate": _BOOLEAN,
 }
 _TOAST: dict[str, str | _Range] = {"vacuum_index_cleanup": "auto", **_AUTOVACUUM}

@@ -71,7 +71,7 @@ def alter_default_privileges(environment: DdlEnvironment, node: ast.AlterDefault
     )
     if kind == "n" and node.schemas:
         raise SqlError("0LP01", "cannot use IN SCHEMA clause when using GRANT/REVOKE ON SCHEMAS")
-    chosen = privileges.all_codes(acl_kind, is_grant=action.grant) if letters is None else letters
+    chosen = privileges.all_codes(environment, acl_kind, is_grant=action.grant) if letters is None else letters
 
     # Each pair of role and schema has its own entry. Schema 0 stands for the entry that applies in all schemas.
     context = environment.context

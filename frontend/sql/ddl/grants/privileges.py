@@ -19,6 +19,7 @@ from frontend.access.acl import (
     ALL_PRIVILEGES,
     GRANTABLE_PRIVILEGES,
     HISTORY,
+    MAINTAIN,
     PUBLIC,
     Access,
     Acl,
@@ -36,11 +37,13 @@ from frontend.access.privileges import BuiltinKind, Principal, builtin_access, d
 from frontend.builtin.installed_extensions import installed_functions
 from frontend.builtin.procs import QUALIFIED_PROCS, all_procs
 from frontend.errors import SqlError, unsupported
+from frontend.settings.profiles import PROFILES, profile_of
 from frontend.sql.binder.scopes import SYSTEM_COLUMNS
 from frontend.sql.binder.types import Types
 from frontend.sql.ddl import names
 from frontend.sql.ddl.arguments.routine_names import KINDS, find_function
 from frontend.sql.ddl.environment import DdlEnvironment, Steps, as_generator, executes
+from frontend.sql.ddl.format_gate import NEWER_DDL_FORMAT
 from frontend.sql.parser import ast
 from frontend.sql.system_catalog import registry
 from storage.catalog.objects import BuiltinAcl, Domain, Index, Routine, Schema, Sequence, Table, UserType, View
@@ -62,6 +65,7 @@ PRIVILEGE_CODES = {
     "temporary": "T",
     "temp": "T",
     "connect": "c",
+    "maintain": "m",
     "history": "H",
 }
 _NAMES = {letter: name.upper() for name, letter in reversed(PRIVILEGE_CODES.items())}
@@ -221,7 +225,7 @@ def apply(environment: DdlEnvironment, target: Target, change: Change) -> None:
     context = environment.context
     principal, access = context.principal, target.access
     every = GRANTABLE_PRIVILEGES[access.kind]
-    wanted = all_codes(access.kind, is_grant=change.grant) if change.letters is None else change.letters
+    wanted = all_codes(environment, access.kind, is_grant=change.grant) if change.letters is None else change.letters
 
     # The change is recorded under the role, among those that the current one can act as, with the most grant options.
     visible = access if target.context is None else access._replace(acl=target.context.acl + access.acl)
@@ -245,19 +249,26 @@ def apply(environment: DdlEnvironment, target: Target, change: Change) -> None:
     for grantee in change.grantees:
         now = access._replace(acl=acl)
         if change.grant:
-            acl = granted(now, grantor, grantee, possible, change.with_option, _held_by(principal))
+            # The owner has MAINTAIN anyway, and GRANT ALL must leave its default ACL as it is.
+            codes = possible - {MAINTAIN} if change.letters is None and grantee == access.owner else possible
+            acl = granted(now, grantor, grantee, codes, change.with_option, _held_by(principal))
         else:
             acl = revoked(now, grantor, grantee, possible, change.with_option, change.cascade, _held_by(principal))
     if acl != access.acl:
         target.store(acl)
 
 
-def all_codes(kind: AclKind, *, is_grant: bool) -> frozenset[str]:
+def all_codes(environment: DdlEnvironment, kind: AclKind, *, is_grant: bool) -> frozenset[str]:
     """Return the one-letter ACL codes that ALL PRIVILEGES stands for on this kind of object.
 
-    GRANT ALL omits Boreal's own HISTORY privilege, and REVOKE ALL includes it.
+    GRANT ALL omits Boreal's own HISTORY privilege, and REVOKE ALL includes it. GRANT ALL also omits MAINTAIN
+    in the profiles for DSQL, which does not have it, and while a node of an earlier release could not read it.
     """
-    return frozenset((ALL_PRIVILEGES if is_grant else GRANTABLE_PRIVILEGES)[kind])
+    if not is_grant:
+        return frozenset(GRANTABLE_PRIVILEGES[kind])
+    is_postgres = profile_of(environment.context) is PROFILES["postgres"]
+    has_maintain = kind == "table" and is_postgres and environment.draft.is_readable(NEWER_DDL_FORMAT)
+    return frozenset(ALL_PRIVILEGES[kind] + MAINTAIN * has_maintain)
 
 
 def _with_options(letters: str) -> frozenset[str]:
@@ -291,7 +302,7 @@ def _on_relations(environment: DdlEnvironment, node: ast.Grant, change: Change, 
         if is_builtin:
             if any(privilege.columns for privilege in node.privileges):
                 raise unsupported("privileges on columns of system relations")
-            require_possible(letters or (), ALL_PRIVILEGES["table"], "table")
+            require_possible(letters or (), ALL_PRIVILEGES["table"] + MAINTAIN, "table")
             apply(environment, _builtin(environment, builtins, "relation", oid), change._replace(letters=letters))
             continue
         relation = environment.draft.catalog.objects[oid]

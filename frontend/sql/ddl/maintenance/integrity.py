@@ -356,6 +356,8 @@ class _TableCheck:
                 wanted = in_parent_types(self._table, parent, constraint, values, self._context)
                 parent_key = None if wanted is None else finder.key(wanted)
                 is_valid = parent_key is not None and self._get(parent_key) is not None
+                if wanted is not None and constraint.has_period:
+                    is_valid = bool(finder.find_all(self._environment.transaction, wanted))
             if not is_valid:
                 text = _columns_text(self._table, constraint.columns, row, self._context)
                 self._report(constraint.name, "foreign key violated", text)

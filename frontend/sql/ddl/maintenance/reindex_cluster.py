@@ -32,7 +32,7 @@ from frontend.sql.parser import ast
 from frontend.sql.parser.ast import Option
 from frontend.transaction.transaction import make_readable
 from frontend.types.collations import with_version
-from storage.catalog.objects import INDEX_ID_MAX, Column, Index, KeyPart, Table, is_temporary
+from storage.catalog.objects import INDEX_ID_MAX, MAINTAIN_ROLE_OID, Column, Index, KeyPart, Table, is_temporary
 from storage.catalog.partitions import subtree
 
 
@@ -57,20 +57,20 @@ def reindex(environment: DdlEnvironment, node: ast.Reindex) -> Steps:
     # The statement names a table or index, a schema, or the database. The system catalogs have no stored indexes, so
     # REINDEX SYSTEM only checks its arguments.
     principal, database = environment.context.principal, environment.draft.catalog.database
-    tables = environment.draft.catalog.all_of(Table)
+    tables, maintains_all = environment.draft.catalog.all_of(Table), principal.has_privileges_of(MAINTAIN_ROLE_OID)
     if node.relation is not None:
         yield from _reindex_relation(environment, node)
     elif node.kind == "system" and node.concurrently:
         raise SqlError("0A000", "cannot reindex system catalogs concurrently")
     elif node.kind == "schema":
         schema = names.find_schema(environment, node.name or "")
-        if not principal.owns(schema):
+        if not (principal.owns(schema) or maintains_all):
             raise not_owner("schema", schema.name)
         yield from _reindex_tables(environment, node, [item for item in tables if item.schema == schema.oid])
     else:
         if node.name is not None and node.name != environment.context.database_name:
             raise SqlError("0A000", "can only reindex the currently open database")
-        if not principal.owns(database):
+        if not (principal.owns(database) or maintains_all):
             raise not_owner("database", environment.context.database_name)
         yield from _reindex_tables(environment, node, tables if node.kind == "database" else [])
     return "REINDEX"
@@ -111,7 +111,7 @@ def _reindex_relation(environment: DdlEnvironment, node: ast.Reindex) -> Work:
     if not isinstance(found, wanted):
         article = "an index" if node.kind == "index" else "a table or materialized view"
         raise SqlError("42809", f'"{found.name}" is not {article}')
-    names.require_owner(environment, found)
+    environment.context.principal.require_maintain(found)
     if isinstance(found, Table) and not found.indexes and found.partition_key is None:
         concurrently = " that can be reindexed concurrently" if node.concurrently else " to reindex"
         environment.context.notice("00000", f'table "{found.name}" has no indexes{concurrently}')
@@ -192,7 +192,7 @@ def index_of_step(context: Context, node: ast.Reindex) -> Index | None:
     if not isinstance(index := catalog.objects.get(node.index), Index):
         return None
     if not (context.principal.owns(catalog.database) or context.principal.owns(catalog.objects[index.schema])):
-        context.principal.require_owner(index)
+        context.principal.require_maintain(index)
     return index
 
 
@@ -249,14 +249,14 @@ def cluster(environment: DdlEnvironment, node: ast.Cluster) -> Steps:
             if (
                 isinstance(item, Table)
                 and item.clustered_on in item.indexes
-                and environment.context.principal.owns(item)
+                and environment.context.principal.may_maintain(item)
             ):
                 yield from _put_in_order(environment, item)
         return "CLUSTER"
     table = names.require_relation(environment, node.relation)
     if not isinstance(table, Table):
         raise SqlError("42809", f'"{table.name}" is not a table or materialized view')
-    names.require_owner(environment, table)
+    environment.context.principal.require_maintain(table)
     if node.index is None:
         if environment.draft.catalog.objects.get(table.clustered_on) is None:
             raise SqlError("42704", f'there is no previously clustered index for table "{table.name}"')

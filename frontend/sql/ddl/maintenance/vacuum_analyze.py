@@ -8,7 +8,7 @@ would otherwise stay in the rows.
 
 from __future__ import annotations
 
-from frontend.errors import SqlError
+from frontend.errors import SqlError, unsupported
 from frontend.settings.settings import kilobytes
 from frontend.sql.ddl import names
 from frontend.sql.ddl.arguments.utility_options import boolean_option
@@ -49,7 +49,7 @@ def vacuum(environment: DdlEnvironment, node: ast.Vacuum) -> Steps:
 
 
 def _clear_dropped_columns(environment: DdlEnvironment, table: Table) -> Work:
-    if not environment.context.principal.owns(table):  # the rewrite evaluates the owner's expressions
+    if not environment.context.principal.may_maintain(table):  # the rewrite evaluates the owner's expressions
         _skip(environment, table.name, "VACUUM")
         return
     if environment.transaction.read_only:
@@ -165,15 +165,17 @@ def _targets(environment: DdlEnvironment, node: ast.Vacuum, tag: str) -> list[Ta
             names.require_column(found, name)
             if name in target.columns[:place]:
                 raise SqlError("42701", f'column "{name}" of relation "{found.name}" appears more than once')
+        if target.only and (found.partitions or found.children):
+            raise unsupported(f"{tag} ONLY of a table with partitions or children", position=target.position)
         if _may_maintain(environment, found, tag):
             tables.append(found)
     return tables
 
 
 def _may_maintain(environment: DdlEnvironment, table: Table, tag: str) -> bool:
-    """Check whether the current role owns the table or the database. If not, send a warning."""
+    """Check whether the current role has MAINTAIN on the table or owns the database. If not, send a warning."""
     context = environment.context
-    if context.principal.owns(table) or context.principal.has_privileges_of(context.authority.database.owner):
+    if context.principal.may_maintain(table) or context.principal.has_privileges_of(context.authority.database.owner):
         return True
     _skip(environment, table.name, tag)
     return False

@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from frontend.access.memberships import is_superuser
-from frontend.errors import SqlError
+from frontend.errors import SqlError, unsupported
 from frontend.sql.ddl import names
 from frontend.sql.ddl.arguments.routine_names import find_function
 from frontend.sql.ddl.command_tags import EVENT_TAGS, OTHER_TAGS, REWRITE_TAGS
@@ -24,6 +24,8 @@ def create_event_trigger(environment: DdlEnvironment, node: CreateEventTrigger) 
     if not environment.context.principal.is_superuser:
         hint = "Must be superuser to create an event trigger."
         raise SqlError("42501", f'permission denied to create event trigger "{node.name}"', hint=hint)
+    if node.event == "login":
+        raise unsupported("an event trigger ON login")
     if node.event not in ("ddl_command_start", "ddl_command_end", "sql_drop", "table_rewrite"):
         raise SqlError("42601", f'unrecognized event name "{node.event}"')
     tags, draft = _tags(node), environment.draft

@@ -7,7 +7,7 @@ rewriting tables.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Container, Iterable, Sequence
 from contextlib import suppress
 from copy import deepcopy
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -43,7 +43,8 @@ from frontend.sql.plan.walk import walk
 from frontend.sql.system_catalog import registry
 from frontend.sql.system_catalog.members import member_name
 from frontend.types import oids
-from storage.catalog.objects import Column, Routine, Table
+from frontend.types.pg_type import pg_type_rows
+from storage.catalog.objects import FIRST_USER_OID, Column, Routine, Table
 from storage.catalog.references import USES_CASTS
 
 if TYPE_CHECKING:
@@ -245,6 +246,27 @@ def bind_row_expression(
 ) -> BoundText:
     """Bind a CHECK, generation expression (of `column`), index key or index predicate over a table row."""
     return _described(_bind(environment, node, kind, table=table, target=column), node, environment, table)
+
+
+def require_built_in(environment: DdlEnvironment, node: ast.Expression, table: Table) -> None:
+    """Raise 0A000 if a virtual column's expression uses a function or type that is not built in, as PostgreSQL does."""
+    bound = _bind(environment, node, "GENERATED AS", table=table)
+    for each in walk(bound.expression):
+        is_own_call = isinstance(each, logical.Call) and each.proc_oid >= FIRST_USER_OID
+        if is_own_call or (isinstance(each, logical.Expression) and each.type not in pg_type_rows()):
+            what = "function" if is_own_call else "type"
+            detail = f"Virtual generated columns that make use of user-defined {what}s are not yet supported."
+            raise SqlError("0A000", f"generation expression uses user-defined {what}", detail=detail)
+
+
+def refuse_virtual_columns(
+    environment: DdlEnvironment, table: Table, numbers: Iterable[int], texts: Iterable[str | None], message: str
+) -> None:
+    """Raise 0A000 if one of these columns is virtual, or one of these stored expressions reads such a column."""
+    if virtual := {each.number for each in table.columns if each.is_virtual}:
+        used = set(numbers).union(*[columns_of_text(environment, text, table) for text in texts if text])
+        if used & virtual:
+            raise SqlError("0A000", message)
 
 
 def bind_using(

@@ -16,6 +16,7 @@ from frontend.sql.binder.collations import CONFLICT
 from frontend.sql.binder.types import POLYMORPHIC, Types
 from frontend.sql.ddl.environment import DdlEnvironment
 from frontend.sql.ddl.stored import expressions
+from frontend.sql.ddl.table_parts.not_null import with_flag
 from frontend.sql.ddl.table_parts.sequences import SERIAL_TYPES, next_value_expression, owned_sequence
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
@@ -201,7 +202,10 @@ def define_column(
             case "not null":
                 if nullable:
                     raise SqlError("42601", f"conflicting NULL/NOT NULL declarations for {where}", position=position)
-                column = msgspec.structs.replace(column, not_null=True)
+                if constraint.no_inherit:
+                    constraints.append(_of_column(constraint, node.name))
+                else:
+                    column = with_flag(column, constraint.name)
             case "default":
                 if has_default or serial:
                     raise SqlError("42601", f"multiple default values specified for {where}", position=position)
@@ -211,7 +215,7 @@ def define_column(
                 if column.generated:
                     raise SqlError("42601", f"multiple generation clauses specified for {where}", position=position)
                 default = constraint.expression if default is None else default
-                column = msgspec.structs.replace(column, generated=True)
+                column = msgspec.structs.replace(column, generated=True, is_virtual=constraint.is_virtual)
             case "identity":
                 if column.identity:
                     raise SqlError("42601", f"multiple identity specifications for {where}", position=position)
@@ -258,7 +262,7 @@ def _serial_type(node: ast.TypeName) -> int:
 
 def _of_column(node: ast.Constraint, column: str) -> ast.Constraint:
     """Convert a column constraint to the equivalent table constraint."""
-    if node.kind in ("primary key", "unique", "foreign key"):
+    if node.kind in ("primary key", "unique", "foreign key", "not null"):
         return msgspec.structs.replace(node, columns=[column])
     return node
 
@@ -301,10 +305,12 @@ def with_default(
             )
     if bound.volatility != "i":
         raise SqlError("42P17", "generation expression is not immutable")
+    if column.is_virtual:
+        expressions.require_built_in(environment, expression, table)
     return msgspec.structs.replace(column, default=bound.text)
 
 
 def table_constraints(elements: list[ast.Constraint]) -> list[ast.Constraint]:
     """Sort constraints into PostgreSQL's creation order: primary key, other keys, checks, foreign keys."""
-    rank = {"primary key": 0, "unique": 1, "exclusion": 1, "check": 2, "foreign key": 3}
+    rank = {"primary key": 0, "unique": 1, "exclusion": 1, "not null": 2, "check": 2, "foreign key": 3}
     return sorted(elements, key=lambda node: rank[node.kind])

@@ -23,8 +23,9 @@ from frontend.sql.ddl.arguments.options import INDEX_OPTIONS, checked_options
 from frontend.sql.ddl.environment import DdlEnvironment, Work
 from frontend.sql.ddl.lock_levels import FOREIGN_KEY_LEVEL
 from frontend.sql.ddl.stored import expressions
+from frontend.sql.ddl.stored.attributes import with_column
 from frontend.sql.ddl.stored.definitions import meaning_in
-from frontend.sql.ddl.table_parts import indexes, table_rewrite
+from frontend.sql.ddl.table_parts import indexes, not_null, table_rewrite
 from frontend.sql.executor.key_types import is_key_compatible
 from frontend.sql.parser import ast
 from frontend.transaction.transaction import make_readable
@@ -54,17 +55,27 @@ _ACTIONS: dict[str, Action] = {
 def add_constraint(environment: DdlEnvironment, table_oid: int, node: ast.Constraint, *, fresh: bool) -> Work:
     """Add one table constraint. Unless the table is `fresh` (empty), build its index or validate the rows."""
     table = environment.draft.catalog.table(table_oid)
+    if node.kind == "not null":
+        yield from _add_not_null(environment, table, node, fresh)
+        return
     same = next((constraint for constraint in table.constraints if constraint.name == node.name), None)
     if same is not None:
         if node.kind != "check" or node.expression is None or (same.is_local and not (fresh and same.parent)):
             raise _exists(table, same)
         text = expressions.bind_row_expression(environment, node.expression, table, "CHECK", None).text
-        validated = fresh or not node.not_valid
+        validated, enforced = _is_validated(node, fresh), node.enforced is not False
+        if enforced and not same.enforced and fresh:  # A child may enforce what its parent does not.
+            same = msgspec.structs.replace(same, enforced=True, validated=True)
+        elif enforced != same.enforced:
+            message = f'constraint "{same.name}" conflicts with NOT ENFORCED constraint on relation "{table.name}"'
+            raise SqlError("42P17", message)
         added = msgspec.structs.replace(same, expression=text, no_inherit=node.no_inherit, validated=validated)
         merge_check(environment, table, same, added)
         environment.draft.put(with_replaced(table, msgspec.structs.replace(same, is_local=True)))
         return
     match node.kind:
+        case "primary key" | "unique" if node.has_period:
+            yield from _add_temporal_key(environment, table, node, fresh)
         case "primary key" | "unique":
             yield from _add_key(environment, table, node, fresh)
         case "exclusion":
@@ -75,6 +86,11 @@ def add_constraint(environment: DdlEnvironment, table_oid: int, node: ast.Constr
             yield from _add_foreign_key(environment, table, node, fresh)
         case _:
             raise unsupported(f"{node.kind} constraint")
+
+
+def _is_validated(node: ast.Constraint, fresh: bool) -> bool:
+    """Check whether all rows will be known to meet a new check or foreign key."""
+    return node.enforced is not False and (fresh or not node.not_valid)
 
 
 def _exists(table: Table, constraint: Constraint) -> SqlError:
@@ -94,6 +110,7 @@ def merge_check(environment: DdlEnvironment, table: Table, found: Constraint, ad
     for is_wrong, kind in (
         (found.no_inherit, "non-inherited"),
         (added.no_inherit, "inherited"),
+        (added.enforced and not found.enforced, "NOT ENFORCED"),
         (added.validated and not found.validated, "NOT VALID"),
     ):
         if is_wrong:
@@ -109,6 +126,8 @@ def with_constraint(table: Table, constraint: Constraint) -> Table:
         SqlError: 42P16 for a NO INHERIT check on a partitioned table, which has no rows of its own.
     """
     if constraint.kind == "c" and constraint.no_inherit and table.partition_key is not None:
+        if constraint.is_not_null:
+            raise SqlError("0A000", "not-null constraints on partitioned tables cannot be NO INHERIT")
         raise SqlError("42P16", f'cannot add NO INHERIT constraint to partitioned table "{table.name}"')
     ordered = sorted((*table.constraints, constraint), key=lambda item: item.name)
     return msgspec.structs.replace(table, constraints=tuple(ordered))
@@ -202,6 +221,8 @@ def _key_constraint(index: Index, node: ast.Constraint) -> Constraint:
 def with_not_null(table: Table, index: Index) -> Table:
     """Return the table with the key columns of `index` marked NOT NULL."""
     numbers = {part.number for part in index.key}
+    for number in sorted(numbers):
+        not_null.require_inheritable(table, table.columns[number - 1])
     marked = [
         msgspec.structs.replace(column, not_null=True) if column.number in numbers else column
         for column in table.columns
@@ -284,10 +305,27 @@ def _is_referenced(environment: DdlEnvironment, index: Index) -> bool:
 # ── exclusion constraints ───────────────────────────────────────────────────────────────────────────────────────────
 
 
+def _add_temporal_key(environment: DdlEnvironment, table: Table, node: ast.Constraint, fresh: bool) -> Work:
+    """Add a key WITHOUT OVERLAPS, as an exclusion constraint. ALTER TABLE has made a primary key's columns NOT NULL."""
+    columns = _key_columns(table, node)
+    if len(columns) < 2:
+        raise SqlError("42601", "constraint using WITHOUT OVERLAPS needs at least two columns")
+    if not node.nulls_distinct:
+        raise unsupported("NULLS NOT DISTINCT with WITHOUT OVERLAPS", position=node.position)
+    for column in columns if node.kind == "primary key" else ():
+        not_null.require_inheritable(table, column)
+        table = with_column(table, not_null.with_flag(column, None))
+    as_exclusion = msgspec.structs.replace(
+        node,
+        exclusion_method="gist",
+        exclusion_elements=[indexes.element_of(each.name) for each in columns],
+        exclusion_operators=[ast.OperatorName("&&" if each is columns[-1] else "=") for each in columns],
+    )
+    indexes.require_period(environment, columns[-1])
+    yield from _add_exclusion(environment, table, as_exclusion, fresh)
+
+
 def _add_exclusion(environment: DdlEnvironment, table: Table, node: ast.Constraint, fresh: bool) -> Work:
-    if table.partition_key is not None:
-        message = "exclusion constraints are not supported on partitioned tables"
-        raise SqlError("0A000", message, position=node.position)
     if node.tablespace not in (None, "pg_default"):
         raise SqlError("42704", f'tablespace "{node.tablespace}" does not exist')
     method = cast(IndexMethod, node.exclusion_method or "btree")
@@ -301,7 +339,7 @@ def _add_exclusion(environment: DdlEnvironment, table: Table, node: ast.Constrai
         table,
         node.exclusion_elements,
         name=node.name,
-        label="excl",
+        label={"primary key": "pkey", "unique": "key", "exclusion": "excl"}[node.kind],
         including=including,
         predicate=node.where,
         options=checked_options(node.options, INDEX_OPTIONS[method]),
@@ -309,10 +347,16 @@ def _add_exclusion(environment: DdlEnvironment, table: Table, node: ast.Constrai
         immediate=not node.deferrable,
         method=method,
     )
+
+    # Whatever the method, the entries are sorted, so that a check can find the neighbors of a row.
     index = msgspec.structs.replace(
         index, structure="", operators=tuple([each.name for each in node.exclusion_operators])
     )
+    if node.has_period:
+        index = msgspec.structs.replace(index, temporal_key="p" if node.kind == "primary key" else "u")
     indexes.check_exclusion(environment, index)
+
+    # The constraint lists all columns that it reads, since a change to any of them needs a new check.
     texts = [text for text in (index.predicate, *[part.expression for part in index.key]) if text is not None]
     read = {part.number for part in index.key}.union(
         *[expressions.columns_of_text(environment, text, table) for text in texts]
@@ -322,6 +366,25 @@ def _add_exclusion(environment: DdlEnvironment, table: Table, node: ast.Constrai
 
 
 # ── checks ──────────────────────────────────────────────────────────────────────────────────────────────────────────
+
+
+def _add_not_null(environment: DdlEnvironment, table: Table, node: ast.Constraint, fresh: bool) -> Work:
+    """Add NOT NULL to a new table, or one that is NOT VALID or NO INHERIT to any. A column has only one."""
+    column = names.require_column(table, node.columns[0])
+    check = not_null.check_of(table, column)
+    if check is not None and check.no_inherit != node.no_inherit:
+        raise not_null.conflict(table, check.name)
+    if node.no_inherit and column.not_null:
+        raise not_null.conflict(table, column.not_null_name or names.object_name(table.name, column.name, "not_null"))
+
+    if column.not_null or (fresh and not node.no_inherit):
+        environment.draft.put(with_column(table, not_null.with_flag(column, node.name)))
+    elif check is not None:
+        environment.draft.put(with_replaced(table, msgspec.structs.replace(check, is_local=True)))
+    else:
+        name = node.name or choose_name(environment, table, column.name, "not_null")
+        as_check = msgspec.structs.replace(node, name=name, expression=not_null.condition(column))
+        yield from _add_check(environment, table, as_check, fresh)
 
 
 def _add_check(environment: DdlEnvironment, table: Table, node: ast.Constraint, fresh: bool) -> Work:
@@ -338,12 +401,14 @@ def _add_check(environment: DdlEnvironment, table: Table, node: ast.Constraint, 
         kind="c",
         columns=tuple(sorted(bound.columns)),
         expression=bound.text,
-        validated=fresh or not node.not_valid,
+        validated=_is_validated(node, fresh),
+        enforced=node.enforced is not False,
         no_inherit=node.no_inherit,
+        is_not_null=node.kind == "not null",
     )
     changed = with_constraint(table, constraint)
     environment.draft.put(changed)
-    if not fresh and not node.not_valid:
+    if constraint.validated and not fresh:
         yield from table_rewrite.validate_check(environment, changed, constraint)
 
 
@@ -361,16 +426,12 @@ def _add_foreign_key(environment: DdlEnvironment, table: Table, node: ast.Constr
     if not isinstance(found, Table) or isinstance(found, MaterializedView):
         raise SqlError("42809", f'referenced relation "{found.name}" is not a table')
     check_persistence(table, found)
-    if node.not_valid and not fresh and table.partition_key is not None:
-        raise SqlError(
-            "42809",
-            f'cannot add NOT VALID foreign key on partitioned table "{table.name}" referencing relation "{found.name}"',
-            detail="This feature is not yet supported on partitioned tables.",
-        )
 
     # Pair the columns with those of a unique index. The name comes before the type check, whose error shows it.
     columns = [_foreign_column(table, name) for name in node.columns]
-    index, referenced = _referenced_key(environment, found, reference.columns)
+    index, referenced = _referenced_temporal_key(environment, found, node) or _referenced_key(
+        environment, found, reference.columns
+    )
     if len(columns) != len(referenced):
         raise SqlError(
             "42830",
@@ -382,7 +443,7 @@ def _add_foreign_key(environment: DdlEnvironment, table: Table, node: ast.Constr
         name = choose_name(environment, table, names.index_name_addition(column.name for column in columns), "fkey")
     for column in columns:
         _check_generated_action(column, reference)
-    _check_types(environment, name, columns, referenced)
+    _check_types(environment, name, columns, referenced, has_period=node.has_period)
 
     # ON DELETE SET NULL or SET DEFAULT can be limited to some of the key's columns.
     on_delete_columns: list[int] = []
@@ -410,7 +471,9 @@ def _add_foreign_key(environment: DdlEnvironment, table: Table, node: ast.Constr
         match_full=reference.match == "full",
         deferrable=node.deferrable,
         initially_deferred=node.initially_deferred,
-        validated=fresh or not node.not_valid,
+        validated=_is_validated(node, fresh),
+        enforced=node.enforced is not False,
+        has_period=node.has_period,
     )
 
     # The referenced table lists the tables that reference it. For a self-reference, both changes are to one record.
@@ -420,7 +483,7 @@ def _add_foreign_key(environment: DdlEnvironment, table: Table, node: ast.Constr
         environment.draft.put(changed)
     else:
         environment.draft.put(changed, referenced_by(found, table.oid))
-    yield from begin_enforcing(environment, changed, constraint, validates=not fresh and not node.not_valid)
+    yield from begin_enforcing(environment, changed, constraint, validates=constraint.validated and not fresh)
 
 
 def begin_enforcing(environment: DdlEnvironment, table: Table, constraint: Constraint, *, validates: bool) -> Work:
@@ -491,6 +554,51 @@ def _check_generated_action(column: Column, reference: ast.ForeignKey) -> None:
             raise SqlError("42601", f"invalid {event} action for foreign key constraint containing generated column")
 
 
+def _referenced_temporal_key(
+    environment: DdlEnvironment, table: Table, node: ast.Constraint
+) -> tuple[Index, list[Column]] | None:
+    """Return (index, columns) of the key that a foreign key with PERIOD references, or None if it has no PERIOD.
+
+    Raises:
+        SqlError: 42830 unless the two sides agree on PERIOD, 0A000 for an action other than NO ACTION.
+    """
+    reference = node.references
+    assert reference is not None
+    if reference.has_period != node.has_period and reference.columns:
+        sides = ("referencing", "referenced") if node.has_period else ("referenced", "referencing")
+        raise SqlError("42830", f"foreign key uses PERIOD on the {sides[0]} table but not the {sides[1]} table")
+
+    # As for other keys, the order of the columns is free, except for the period.
+    every = environment.draft.catalog.indexes_of(table)
+    numbers = [_foreign_column(table, name).number for name in reference.columns]
+    for index in [each for each in every if each.temporal_key and each.valid]:
+        parts = [part.number for part in index.key]
+        is_same = sorted(parts) == sorted(numbers) and (parts[-1] == numbers[-1] or not node.has_period)
+        if is_same or (not numbers and index.temporal_key == "p"):
+            break
+    else:
+        if not node.has_period:
+            return None
+        if numbers:
+            message = f'there is no unique constraint matching given keys for referenced table "{table.name}"'
+            raise SqlError("42830", message)
+        _referenced_key(environment, table, [])
+        raise SqlError("42830", "foreign key uses PERIOD on the referencing table but not the referenced table")
+
+    if not node.has_period:
+        if not numbers:
+            raise SqlError("42830", "foreign key uses PERIOD on the referenced table but not the referencing table")
+        if any(each.unique and {part.number for part in each.key} == set(numbers) for each in every):
+            return None
+        raise SqlError("42830", "foreign key must use PERIOD when referencing a primary key using WITHOUT OVERLAPS")
+    if not index.immediate:
+        raise SqlError("55000", f'cannot use a deferrable unique constraint for referenced table "{table.name}"')
+    for event, action in (("ON UPDATE", reference.on_update), ("ON DELETE", reference.on_delete)):
+        if action != "no action":
+            raise SqlError("0A000", f"unsupported {event} action for foreign key constraint using PERIOD")
+    return index, [table.columns[number - 1] for number in numbers or parts]
+
+
 def _referenced_key(environment: DdlEnvironment, table: Table, columns: list[str]) -> tuple[Index, list[Column]]:
     """Return (unique index, columns) for the referenced columns. An empty list means the primary key."""
     catalog = environment.draft.catalog
@@ -530,14 +638,21 @@ def _not_referable(index: Index) -> SqlError:
     return unsupported(f'a foreign key to the index "{index.name}" with an operator class of another type')
 
 
-def _check_types(environment: DdlEnvironment, name: str, columns: list[Column], referenced: list[Column]) -> None:
+def _check_types(
+    environment: DdlEnvironment, name: str, columns: list[Column], referenced: list[Column], *, has_period: bool
+) -> None:
     types = Types(environment.draft.catalog)
-    for column, target in zip(columns, referenced, strict=True):
+    for place, (column, target) in enumerate(zip(columns, referenced, strict=True), 1):
         mine, theirs = types.plain(column.type), types.plain(target.type)
-        if is_key_compatible(mine, theirs) or operator_named("=", theirs, mine) is not None:
-            continue
-        cast = cast_between(mine, theirs)
-        if cast is not None and cast.context == "i":
+        if has_period and place == len(columns):
+            if types.base(column.type)[0] == types.base(target.type)[0]:
+                continue
+        elif (
+            is_key_compatible(mine, theirs)
+            or operator_named("=", theirs, mine) is not None
+            or (cast := cast_between(mine, theirs)) is not None
+            and cast.context == "i"
+        ):
             continue
         raise SqlError(
             "42804",
@@ -569,6 +684,7 @@ def check_reference_types(environment: DdlEnvironment, table: Table, column: Col
                     constraint.name,
                     [child.columns[number - 1] for number in constraint.columns],
                     [parent.columns[number - 1] for number in constraint.foreign_columns],
+                    has_period=constraint.has_period,
                 )
                 if isinstance(index := catalog.objects.get(constraint.index), Index) and index.has_own_equality:
                     raise _not_referable(index)

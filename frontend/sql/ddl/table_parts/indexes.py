@@ -40,8 +40,9 @@ from frontend.sql.system_catalog.relations import (
 from frontend.types import oids
 from frontend.types.casts import is_binary_coercible
 from frontend.types.collations import collation_names, key_locale
+from frontend.types.ranges import is_multirange, is_range
 from storage.catalog.catalog import Catalog
-from storage.catalog.objects import SPATIAL_CLASSES, Index, IndexMethod, IndexStructure, KeyPart, Locale, Table
+from storage.catalog.objects import SPATIAL_CLASSES, Column, Index, IndexMethod, IndexStructure, KeyPart, Locale, Table
 from storage.catalog.type_oids import CUBE, CUBE_OID, LTREE, form_of
 from storage.encoding import keys
 
@@ -55,11 +56,19 @@ _STRING_CLASSES = {
 }
 
 
+def _constraint_kind(index: Index) -> str:
+    """Return the keywords of the constraint that a unique or exclusion index enforces."""
+    if index.is_declared_primary:
+        return "PRIMARY KEY"
+    return "UNIQUE" if index.unique or index.temporal_key else "EXCLUDE"
+
+
 def check_unique_index(table: Table, index: Index) -> None:
     """Raise 0A000 unless equal keys of the index lie in one partition, which can then enforce uniqueness alone."""
-    if table.partition_key is None or not index.unique:
+    if table.partition_key is None or not (index.unique or index.operators):
         return
-    kind = "PRIMARY KEY" if index.primary else "UNIQUE"
+    kind = _constraint_kind(index)
+    operators = index.operators or ("=",) * len(index.key)
     for part in table.partition_key.parts:
         if part.expression is not None:
             raise SqlError(
@@ -67,9 +76,16 @@ def check_unique_index(table: Table, index: Index) -> None:
                 f"unsupported {kind} constraint with partition key definition",
                 detail=f"{kind} constraints cannot be used when partition keys include expressions.",
             )
-        alike = [each for each in index.key if has_same_equality(each.locale, part.locale) and not each.compared_as]
-        if not any(each.number == part.number for each in alike):
+        matching = [
+            operator
+            for each, operator in zip(index.key, operators, strict=True)
+            if each.number == part.number and has_same_equality(each.locale, part.locale) and not each.compared_as
+        ]
+        if "=" not in matching:
             column = table.columns[part.number - 1].name
+            if matching:
+                message = f'cannot match partition key to index on column "{column}" using non-equal operator'
+                raise SqlError("0A000", f'{message} "{matching[0]}"')
             raise SqlError(
                 "0A000",
                 "unique constraint on partitioned table must include all partitioning columns",
@@ -122,6 +138,13 @@ def check_features(method: IndexMethod, elements: Sequence[ast.IndexElement], in
         raise SqlError("0A000", f'access method "{method}" does not support {refused}')
 
 
+def require_period(environment: DdlEnvironment, column: Column) -> None:
+    """Raise 42804 unless the column can be the last of a key WITHOUT OVERLAPS."""
+    base = Types(environment.draft.catalog).base(column.type)[0]
+    if not (is_range(base) or is_multirange(base)):
+        raise SqlError("42804", f'column "{column.name}" in WITHOUT OVERLAPS is not a range or multirange type')
+
+
 def check_exclusion(environment: DdlEnvironment, index: Index) -> None:
     """Raise 42883 or 42809 unless each operator of an exclusion constraint is commutative and fits the index."""
     binding = StatementBinding(environment.draft.catalog, STORED_PATH, registry, environment.context)
@@ -140,8 +163,8 @@ def check_exclusion(environment: DdlEnvironment, index: Index) -> None:
         if name not in ("=", "<>", "&&", "-|-", "~=", "?#", "?-", "?|"):
             detail = "Only commutative operators can be used in exclusion constraints."
             raise SqlError("42809", f"operator {shown} is not commutative", detail=detail)
-        is_range = bool(default_operator_class(part.type, "gist"))
-        is_member = name == "=" or not (index.method in ("btree", "hash") or (is_range and name == "<>"))
+        has_class = bool(default_operator_class(part.type, "gist"))
+        is_member = name == "=" or not (index.method in ("btree", "hash") or (has_class and name == "<>"))
         if (spatial_type := SPATIAL_CLASSES.get(part.operator_class or "")) is not None:
             is_member = name in ("&&", "=" if spatial_type == CUBE_OID else "~=")
         if not is_member:
@@ -158,6 +181,12 @@ def check_exclusion(environment: DdlEnvironment, index: Index) -> None:
 def attach(environment: DdlEnvironment, table: Table, index: Index) -> Table:
     """Add the index to the table, write both catalog records in this transaction, and return the updated table."""
     check_unique_index(table, index)
+    kind = _constraint_kind(index) if index.constraint else ""
+    what = {"PRIMARY KEY": "primary keys", "UNIQUE": "unique constraints"}.get(kind, "indexes")
+    numbers = [*index.include, *[part.number for part in index.key]]
+    texts = [index.predicate, *[part.expression for part in index.key]]
+    message = f"{what} on virtual generated columns are not supported"
+    expressions.refuse_virtual_columns(environment, table, numbers, texts, message)
     index = _with_entry_lists(environment, table, index)
     changed = msgspec.structs.replace(
         table, indexes=(*table.indexes, index.oid), next_index_id=max(table.next_index_id, index.index_ids.stop)
@@ -274,6 +303,9 @@ def rebound_index(environment: DdlEnvironment, index: Index, before: Table, afte
 
     def tree_of(text: str) -> ast.Expression:
         return expressions.with_typed_literals(environment, text, before, after)
+
+    if index.temporal_key:
+        require_period(environment, after.columns[index.key[-1].number - 1])
 
     def rebound(part: KeyPart) -> KeyPart:
         if part.number not in retyped and not is_affected(part.expression):

@@ -27,7 +27,7 @@ def column_copy(column: Column, number: int) -> Column:
     """Return a child's copy of a column. Identity, privileges, comments and planner settings are not inherited."""
     return replace(
         column, number=number, identity="", sequence=0, missing=None, comment=None, acl=None, statistics_target=-1,
-        options={},
+        options={}, not_null_comment=None,
     )  # fmt: skip
 
 
@@ -43,6 +43,16 @@ def check_generation(above: Column, own: DefinedColumn) -> None:
     if above.generated and (own.column.identity or (has_default and not own.column.generated)):
         what = "identity" if own.column.identity else "default"
         raise SqlError("42611", f'column "{above.name}" inherits from generated column but specifies {what}')
+    if own.column.generated:
+        require_same_generation(above, own.column)
+
+
+def require_same_generation(above: Column, own: Column, code: str = "42611") -> None:
+    """Raise an error with this SQLSTATE if one of two generated columns is STORED and the other VIRTUAL."""
+    if above.is_virtual != own.is_virtual:
+        theirs, mine = ["VIRTUAL" if each.is_virtual else "STORED" for each in (above, own)]
+        detail = f"Parent column is {theirs}, child column is {mine}."
+        raise SqlError(code, f'column "{above.name}" inherits from generated column of different kind', detail=detail)
 
 
 def require_attachable(catalog: Catalog, parent: Table, child: Table) -> None:
@@ -70,8 +80,11 @@ def require_columns_and_checks(catalog: Catalog, parent: Table, child: Table) ->
             raise SqlError("42804", f"{column} in child table must be marked NOT NULL")
         if wanted.generated != found.generated:
             raise SqlError("42804", f"{column} in child table must {'not ' * found.generated}be a generated column")
+        require_same_generation(wanted, found, "42804")
     own = {each.name for each in child.constraints if each.kind == "c"}
     for check in [each for each in parent.constraints if each.kind == "c" and not each.no_inherit]:
+        if check.is_not_null and names.require_column(child, parent.columns[check.columns[0] - 1].name).not_null:
+            continue  # The child gets a copy of the check, which holds already.
         if check.name not in own:
             raise SqlError("42804", f'child table is missing constraint "{check.name}"')
         _equivalent_constraint(catalog, child, check)
@@ -94,6 +107,14 @@ def inherit_all(environment: DdlEnvironment, parent_oid: int, child_oid: int, *,
     for constraint in parent.constraints:
         if constraint.kind in "cf":
             yield from _inherit_constraint(environment, parent, constraint, child_oid, fresh)
+
+
+def inherit_not_null(environment: DdlEnvironment, parent: Table, child_oid: int) -> Work:
+    """Give an existing table that has become a child the NOT NULL checks that `require_columns_and_checks` excused."""
+    own = {each.name for each in environment.draft.catalog.table(child_oid).constraints}
+    for check in parent.constraints:
+        if check.is_not_null and not check.no_inherit and check.name not in own:
+            yield from _inherit_constraint(environment, parent, check, child_oid, False)
 
 
 def to_partitions(environment: DdlEnvironment, oid: int, added: Index | Constraint) -> Work:
@@ -130,7 +151,14 @@ def _is_equivalent(catalog: Catalog, wanted: Index, found: Index) -> bool:
 
     def described(index: Index) -> object:
         key = [replace(part, expression=meaning_in(catalog, table, part.expression)) for part in index.key]
-        fields = (index.method, index.include, index.unique, index.nulls_not_distinct, index.operators)
+        fields = (
+            index.method,
+            index.include,
+            index.unique,
+            index.nulls_not_distinct,
+            index.operators,
+            index.temporal_key,
+        )
         return key, meaning_in(catalog, table, index.predicate), fields
 
     return described(wanted) == described(found)
@@ -159,8 +187,10 @@ def _inherit_index(
             return
     if index.primary and child.primary_key is not None:
         raise SqlError("42P16", f'multiple primary keys for table "{child.name}" are not allowed')
-    if index.primary:
+    if index.is_declared_primary:
         label = "pkey"
+    elif index.operators and not index.temporal_key:
+        label = "excl"
     else:
         label = "idx" if owner is None else "key"
     copy = replace(
@@ -182,7 +212,7 @@ def _inherit_index(
     for _ in make_readable(environment.transaction):  # the statement reads one partition after writing another
         yield []
     if owner is not None:
-        columns = tuple([part.number for part in copy.key])
+        columns = tuple([column_numbers(parent, child)[number] for number in owner.columns])
         own = replace(
             owner,
             oid=copy.constraint,
@@ -286,7 +316,9 @@ def _inherit_constraint(
 ) -> Work:
     draft = environment.draft
     child = draft.catalog.table(child_oid)
-    wanted = replace(constraint_copy(parent, constraint, child), validated=constraint.validated or fresh)
+    wanted = replace(
+        constraint_copy(parent, constraint, child), validated=constraint.validated or (fresh and constraint.enforced)
+    )
     if child.inherits and (same := next((each for each in child.constraints if each.name == wanted.name), None)):
         constraints.merge_check(environment, child, same, wanted)
         return
@@ -331,6 +363,8 @@ def _equivalent_constraint(catalog: Catalog, child: Table, wanted: Constraint) -
             if not constraints.is_same_check(catalog, child, found, wanted):
                 message = f'child table "{child.name}" has different definition for check constraint "{found.name}"'
                 raise SqlError("42804", message)
+            if wanted.enforced and not found.enforced:
+                raise SqlError("42P17", conflict.replace("%s", "NOT ENFORCED"))
             if found.no_inherit or (wanted.validated and not found.validated):
                 raise SqlError("42P17", conflict.replace("%s", "non-inherited" if found.no_inherit else "NOT VALID"))
             return found

@@ -573,7 +573,7 @@ def while_rewriting(error: SqlError, table: Table) -> SqlError:
         error.message = f'could not create unique index "{error.constraint}"'
         error.args = (error.message,)
         error.detail = (error.detail or "").replace("already exists.", "is duplicated.")
-    elif error.sqlstate == "23514":
+    elif error.sqlstate == "23514" and error.constraint:
         error.message = f'check constraint "{error.constraint}" of relation "{table.name}" is violated by some row'
         error.args = (error.message,)
         error.detail = None
@@ -635,6 +635,8 @@ def validate_check(
     for chunk in table_rows(environment, table, allows_writers=is_enforced):
         for _, row in chunk:
             if compute(row)[0] is False:
+                if constraint.is_not_null:
+                    raise contains_null(environment, table, table.columns[constraint.columns[0] - 1])
                 message = f'check constraint "{constraint.name}" of relation "{table.name}" is violated by some row'
                 raise names.table_error(environment, table, "23514", message, constraint=constraint.name)
         yield _YIELD
@@ -679,7 +681,7 @@ def validate_foreign_key(
 
             # A value that the parent's type cannot represent has no parent either.
             wanted = in_parent_types(table, parent, constraint, values, environment.context)
-            if wanted is None or (key := finder.find(transaction, wanted)) is None:
+            if wanted is None or not (keys_found := finder.find_all(transaction, wanted)):
                 labels = ", ".join(table.columns[place].name for place in places)
                 texts = ", ".join(
                     value_text(table.columns[place].type, value, environment.context)
@@ -691,7 +693,8 @@ def validate_foreign_key(
 
             # The last permitted row lock is followed by the conflict with all writes, which covers the remaining rows.
             if locks_left:
-                transaction.lock(key, KEY_SHARE)
+                for key in keys_found:
+                    transaction.lock(key, KEY_SHARE)
                 locks_left -= 1
                 for leaf in () if locks_left else leaves(catalog, parent):
                     _exclude_writes(environment, leaf)

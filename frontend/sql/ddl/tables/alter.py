@@ -24,7 +24,7 @@ from frontend.sql.ddl.environment import as_generator, executes
 from frontend.sql.ddl.lock_levels import concerns_writers
 from frontend.sql.ddl.routines import triggers
 from frontend.sql.ddl.stored import expressions
-from frontend.sql.ddl.table_parts import constraints, index_jobs, table_rewrite
+from frontend.sql.ddl.table_parts import constraints, index_jobs, not_null, table_rewrite
 from frontend.sql.ddl.table_parts.sequences import linked_error
 from frontend.sql.ddl.tables import alter_columns, alter_partitioned, inheritance, partitions, policies, storage_options
 from frontend.sql.ddl.tables.views import put_view
@@ -70,6 +70,7 @@ _OF_MATERIALIZED_VIEWS = frozenset(
     (
         "set statistics", "set column options", "reset column options", "set storage", "set compression", "cluster on",
         "set without cluster", "set tablespace", "set options", "reset options", "owner",
+        "set access method",
     )
 )  # fmt: skip
 
@@ -80,6 +81,7 @@ _ACTION_NAMES = {
     "drop default": "ALTER COLUMN ... DROP DEFAULT",
     "set not null": "ALTER COLUMN ... SET NOT NULL",
     "drop not null": "ALTER COLUMN ... DROP NOT NULL",
+    "set expression": "ALTER COLUMN ... SET EXPRESSION",
     "drop expression": "ALTER COLUMN ... DROP EXPRESSION",
     "add identity": "ALTER COLUMN ... ADD IDENTITY",
     "set identity": "ALTER COLUMN ... SET",
@@ -90,6 +92,9 @@ _ACTION_NAMES = {
     "reset options": "RESET",
 }
 
+_PRESENT_STATES = (("set without oids", ""), ("set tablespace", "pg_default"), ("set access method", "heap"))
+"""The (kind, value) of the actions that request a state that every table is already in."""
+
 _PASS = {
     "drop column": 0,
     "drop constraint": 0,
@@ -98,7 +103,8 @@ _PASS = {
     "drop identity": 0,
     "alter column type": 1,
     "add column": 2,
-    "set not null": 3,
+    "set expression": 3,
+    "set not null": 4,
     "drop default": 0,
     "set default": 5,
     "add identity": 5,
@@ -133,17 +139,26 @@ def alter_relation(environment: DdlEnvironment, node: ast.AlterTable) -> Steps:
         elif action is of_types[-1]:  # One pass changes all types, so that each USING sees the original row.
             yield from alter_columns.alter_types(environment, before.table(oid), of_types)
 
-    for action in sorted(node.actions, key=lambda action: _PASS.get(action.kind, 6)):
+    for written in sorted([*_implied(node.actions), *node.actions], key=lambda action: _PASS.get(action.kind, 6)):
+        action = not_null.as_stored(environment, found.oid, written)
         if isinstance(found, Table) and (found.parent or found.partition_key or found.inherits or found.children):
             if node.asynchronous and (found.partition_key or found.children):
                 raise unsupported("ALTER TABLE ASYNC on a partitioned table or an inheritance parent")
             yield from alter_partitioned.run(environment, found.oid, action, apply, only=node.only)
         else:
             yield from apply(found.oid, action)
+    if isinstance(found, Table):
+        not_null.move_to_columns(environment, found.oid)
     if isinstance(found, Table) and environment.has_several and any(action.if_exists for action in node.actions):
         # Later statements rely on the object being absent, even if IF EXISTS dropped nothing.
         environment.draft.hold(found)
     return tag
+
+
+def _implied(actions: list[Action]) -> list[Action]:
+    """Return the SET NOT NULL actions that the addition of a temporal primary key implies."""
+    keys = [each.constraint for each in actions if each.constraint and each.constraint.kind == "primary key"]
+    return [ast.AlterTableAction("set not null", name) for key in keys if key.has_period for name in key.columns]
 
 
 def _check_applies(found: Relation, action: Action) -> None:
@@ -163,8 +178,7 @@ def _run(environment: DdlEnvironment, oid: int, action: Action, node: ast.AlterT
     handler = _HANDLERS.get(action.kind)
     if handler is not None:
         yield from handler(environment, oid, action)
-    elif action.kind != "set without oids" and (action.kind, action.value) != ("set tablespace", "pg_default"):
-        # These two request a state that every table is already in.
+    elif (action.kind, action.value) not in _PRESENT_STATES:
         raise unsupported(f"ALTER {node.kind.upper()} … {action.kind.upper()}")
 
 
@@ -208,6 +222,8 @@ def _validate_constraint(environment: DdlEnvironment, oid: int, action: Action, 
             "42809",
             f'constraint "{constraint.name}" of relation "{table.name}" is not a foreign key or check constraint',
         )
+    if not constraint.enforced:
+        raise SqlError("55000", "cannot validate NOT ENFORCED constraint")
     is_job = asynchronous and not (is_temporary(oid) or environment.context.is_rollback_only)
     if not constraint.validated and (not is_job or _needs_session(environment, table, constraint)):
         draft, changed = environment.draft, constraints.with_validated(table, constraint)
@@ -249,21 +265,30 @@ def _needs_session(environment: DdlEnvironment, table: Table, constraint: Constr
     return any(len(pair) == 2 and not pair.isdisjoint((oids.TIMESTAMPTZ, oids.TIMETZ)) for pair in pairs)
 
 
-@as_generator
-def _alter_constraint(environment: DdlEnvironment, oid: int, action: Action) -> None:
-    assert action.constraint is not None
+def _alter_constraint(environment: DdlEnvironment, oid: int, action: Action) -> Work:
+    wanted = action.constraint
+    assert wanted is not None
     table = environment.draft.catalog.table(oid)
-    constraint = names.require_constraint(table, action.constraint.name or "")
+    constraint = names.require_constraint(table, wanted.name or "")
+    if constraint.kind != "f" and wanted.keeps_timing:
+        message = f'cannot alter enforceability of constraint "{constraint.name}" of relation "{table.name}"'
+        raise SqlError("42809", message)
     if constraint.kind != "f":
         raise SqlError(
             "42809", f'constraint "{constraint.name}" of relation "{table.name}" is not a foreign key constraint'
         )
+    timing = constraint if wanted.keeps_timing else wanted
     changed = msgspec.structs.replace(
-        constraint,
-        deferrable=action.constraint.deferrable,
-        initially_deferred=action.constraint.initially_deferred,
+        constraint, deferrable=timing.deferrable, initially_deferred=timing.initially_deferred
     )
-    environment.draft.put(constraints.with_replaced(table, changed))
+    if wanted.enforced is not None and wanted.enforced != constraint.enforced:
+        changed = msgspec.structs.replace(changed, enforced=wanted.enforced, validated=wanted.enforced)
+        for each in subtree(environment.draft.catalog, environment.draft.catalog.table(constraint.foreign_table)):
+            names.require_no_pending(environment, each, "ALTER TABLE")
+    table = constraints.with_replaced(table, changed)
+    environment.draft.put(table)
+    if changed.enforced != constraint.enforced:  # The writers of the referenced table must learn of either change.
+        yield from constraints.begin_enforcing(environment, table, changed, validates=changed.enforced)
 
 
 # ── the relation itself ─────────────────────────────────────────────────────────────────────────────────────────────

@@ -8,7 +8,7 @@ COLUMN only marks the column in the catalog. ALTER TYPE rewrites the table unles
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -27,7 +27,7 @@ from frontend.sql.ddl.environment import as_generator
 from frontend.sql.ddl.names import report_duplicate, report_missing
 from frontend.sql.ddl.stored import expressions
 from frontend.sql.ddl.stored.attributes import with_column
-from frontend.sql.ddl.table_parts import constraints, table_rewrite
+from frontend.sql.ddl.table_parts import constraints, not_null, table_rewrite
 from frontend.sql.ddl.table_parts.columns import (
     COLUMNS_MAX,
     column_type,
@@ -208,7 +208,62 @@ def _drop_expression(environment: DdlEnvironment, oid: int, action: Action) -> N
         message = f'column "{column.name}" of relation "{table.name}" is not a stored generated column'
         report_missing(environment, "55000", message, skips=action.if_exists)
         return
+    if column.is_virtual:
+        detail = f'Column "{column.name}" of relation "{table.name}" is a virtual generated column.'
+        message = "ALTER TABLE / DROP EXPRESSION is not supported for virtual generated columns"
+        raise SqlError("0A000", message, detail=detail)
     environment.draft.put(with_column(table, msgspec.structs.replace(column, generated=False, default=None)))
+
+
+def _set_expression(environment: DdlEnvironment, oid: int, action: Action) -> Work:
+    """Give a generated column another expression, compute it for all rows, and check the constraints on it again."""
+    draft = environment.draft
+    before, visible = draft.catalog.table(oid), draft.catalog
+    column = names.require_column(before, action.name or "")
+    if not column.generated:
+        raise SqlError("55000", f'column "{column.name}" of relation "{before.name}" is not a generated column')
+    changed = with_default(environment, before, column, action.expression)
+    after = with_column(before, changed)
+    references = constraints.check_reference_types(environment, after, changed)
+    _lock_references(environment, references)
+    checks = [each for each in table_rewrite.checks_with_routines(environment, after) if column.number in each.columns]
+    if references or checks:
+        yield from _stay_readable(environment)
+    compute = expressions.row_function(environment, [changed.default or "NULL"], after, [changed])
+
+    def recompute(row: list[Any]) -> list[Any]:
+        row[column.number - 1] = compute(row)[0]
+        return row
+
+    if not column.is_virtual:
+        table_rewrite.announce(environment, before, COMPUTED_DEFAULT)
+    forget_columns(environment.transaction, before, {column.number})
+    after = table_rewrite.in_new_storage(environment, after)
+    draft.put(after)
+    yield from table_rewrite.rewrite_rows(environment, before, after, recompute, visible)
+    yield from _validate_rewritten(environment, oid, checks, references)
+
+
+def _lock_references(environment: DdlEnvironment, references: Iterable[tuple[int, Constraint]]) -> None:
+    """Lock both sides of some foreign keys, given as (OID of the referencing table, constraint)."""
+    catalog = environment.draft.catalog
+    for child, constraint in references:
+        parents = subtree(catalog, catalog.table(constraint.foreign_table))
+        environment.lock_tables([catalog.table(child), *parents], ACCESS_EXCLUSIVE)
+
+
+def _validate_rewritten(
+    environment: DdlEnvironment, oid: int, checks: list[Constraint], references: Iterable[tuple[int, Constraint]]
+) -> Work:
+    """Validate the checks and foreign keys that the rewrite of a table could not."""
+    table = environment.draft.catalog.table(oid)
+    for check in checks:
+        yield from table_rewrite.as_owner(environment, table, table_rewrite.validate_check(environment, table, check))
+    for child, constraint in references:
+        if constraint.validated:
+            yield from table_rewrite.validate_foreign_key(
+                environment, environment.draft.catalog.table(child), constraint
+            )
 
 
 @as_generator
@@ -275,11 +330,12 @@ def _drop_identity(environment: DdlEnvironment, oid: int, action: Action) -> Non
 def _set_not_null(environment: DdlEnvironment, oid: int, action: Action) -> Work:
     table = environment.draft.catalog.table(oid)
     column = names.require_column(table, action.name or "")
-    if column.not_null:
-        return
-    changed = with_column(table, msgspec.structs.replace(column, not_null=True))
-    environment.draft.put(changed)
-    yield from table_rewrite.validate_not_null(environment, changed, column)
+    not_null.require_inheritable(table, column)
+    marked = not_null.with_flag(column, action.value or None)
+    if marked != column:
+        environment.draft.put(with_column(table, marked))
+    if not column.not_null:
+        yield from table_rewrite.validate_not_null(environment, with_column(table, marked), column)
 
 
 @as_generator
@@ -288,13 +344,14 @@ def _drop_not_null(environment: DdlEnvironment, oid: int, action: Action) -> Non
     column = names.require_column(table, action.name or "")
     if column.identity:
         raise SqlError("42601", f'column "{column.name}" of relation "{table.name}" is an identity column')
-    key = table.primary_key
-    if key is not None and column.number in key.columns:
+    keys = [each.key for each in environment.draft.catalog.indexes_of(table) if each.is_declared_primary]
+    if any(part.number == column.number for key in keys for part in key):
         raise SqlError("42P16", f'column "{column.name}" is in a primary key')
     identity = identity_index(environment.draft.catalog, table)
     if identity is not None and column.number in [part.number for part in identity.key]:
         raise SqlError("42P16", f'column "{column.name}" is in index used as replica identity')
-    environment.draft.put(with_column(table, msgspec.structs.replace(column, not_null=False)))
+    nullable = msgspec.structs.replace(column, not_null=False, not_null_name=None, not_null_comment=None)
+    environment.draft.put(with_column(table, nullable))
 
 
 @as_generator
@@ -387,9 +444,7 @@ def alter_types(environment: DdlEnvironment, before: Table, actions: list[Action
         for _, changed in changes:
             for child, constraint in constraints.check_reference_types(environment, after, changed):
                 references[constraint.oid] = child, constraint
-    for child, constraint in references.values():
-        parents = subtree(draft.catalog, draft.catalog.table(constraint.foreign_table))
-        environment.lock_tables([draft.catalog.table(child), *parents], ACCESS_EXCLUSIVE)
+    _lock_references(environment, references.values())
     checks = [each for each in table_rewrite.checks_with_routines(environment, after) if retyped & {*each.columns}]
     if references or checks or not is_rewritten:
         yield from _stay_readable(environment)
@@ -417,12 +472,7 @@ def alter_types(environment: DdlEnvironment, before: Table, actions: list[Action
     yield from table_rewrite.rewrite_rows(
         environment, msgspec.structs.replace(source, columns=before.columns), after, convert, visible
     )
-    after = draft.catalog.table(after.oid)
-    for check in checks:
-        yield from table_rewrite.as_owner(environment, after, table_rewrite.validate_check(environment, after, check))
-    for child, constraint in references.values():
-        if constraint.validated:
-            yield from table_rewrite.validate_foreign_key(environment, draft.catalog.table(child), constraint)
+    yield from _validate_rewritten(environment, after.oid, checks, references.values())
 
 
 def _with_type(
@@ -585,6 +635,7 @@ HANDLERS: dict[str, Handler] = {
     "drop column": _drop_column,
     "set default": _set_default,
     "drop default": _set_default,
+    "set expression": _set_expression,
     "drop expression": _drop_expression,
     "add identity": _add_identity,
     "set identity": _set_identity,

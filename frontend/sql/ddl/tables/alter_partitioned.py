@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 _ON_COLUMNS = frozenset(
     (
         "drop column", "alter column type", "set default", "drop default", "set not null", "drop not null",
-        "drop expression", "set statistics", "set storage",
+        "drop expression", "set expression", "set statistics", "set storage",
     )
 )  # fmt: skip
 """The actions on a column that also apply to the column of the same name in all partitions and children."""
@@ -114,7 +114,7 @@ def run(
         elif constraint.oid not in known and only:
             _add_only(environment, after, constraint)
         elif constraint.oid not in known:
-            for table in below if constraint.kind in "pu" else ():
+            for table in below if constraint.kind in "pux" else ():
                 environment.context.principal.require_schema(names.schema_of(environment, table), "C")
             yield from inherited.to_partitions(environment, oid, constraint)
         elif constraint != known[constraint.oid] and action.kind in ("validate constraint", "alter constraint"):
@@ -130,7 +130,7 @@ def _recurses(table: Table, action: Action) -> bool:
     if not table.children:
         return True
     if (added := action.constraint) is not None:
-        return added.kind == "primary key" or (added.kind == "check" and not added.no_inherit)
+        return added.kind == "primary key" or (added.kind in ("check", "not null") and not added.no_inherit)
     return inheritable_check(table, action.name or "") is not None
 
 

@@ -54,6 +54,8 @@ def create_statistics(environment: DdlEnvironment, node: CreateStatistics) -> st
         expressions=tuple([part for part in parts if isinstance(part, str)]),
         kinds=_kinds(node.kinds, parts),
     )
+    message = "statistics creation on virtual generated columns is not supported"
+    expressions.refuse_virtual_columns(environment, table, made.numbers, made.expressions, message)
     environment.draft.put(made)
     environment.draft.rely_on(table.oid)
     return "CREATE STATISTICS"

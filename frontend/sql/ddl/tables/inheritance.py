@@ -154,11 +154,12 @@ def _merged(environment: DdlEnvironment, first: Column, second: Column, *, is_in
         raise conflict(
             "42804", "compression method", lambda each: _COMPRESSIONS[each.compressed], f'column "{first.name}"'
         )
-    if is_inherited and first.generated != second.generated:
+    if is_inherited and (first.generated, first.is_virtual) != (second.generated, second.is_virtual):
         raise SqlError("42804", f"{subject} has a generation conflict")
     both = replace(first, not_null=first.not_null or second.not_null, compressed=first.compressed or second.compressed)
     if is_inherited:
         return replace(both, default=first.default or second.default)
+    both = replace(both, not_null_name=second.not_null_name or first.not_null_name)
     return replace(both, is_local=True, identity=second.identity, sequence=second.sequence, comment=second.comment)
 
 
@@ -177,11 +178,13 @@ def inherit_checks(environment: DdlEnvironment, parents: Sequence[Table], oid: i
                 raise SqlError("0A000", "cannot convert whole-row table reference", detail=detail)
             child = draft.catalog.table(oid)
             if (found := inheritable_check(child, check.name)) is None:
-                copy = replace(inherited.constraint_copy(parent, check, child), oid=draft.new_oid(oid), validated=True)
-                draft.put(constraints.with_constraint(child, copy))
+                copy = replace(inherited.constraint_copy(parent, check, child), oid=draft.new_oid(oid))
+                draft.put(constraints.with_constraint(child, replace(copy, validated=check.enforced)))
             elif not constraints.is_same_check(draft.catalog, child, found, check):
                 message = f'check constraint name "{check.name}" appears multiple times but with different expressions'
                 raise SqlError("42710", message)
+            elif check.enforced and not found.enforced:
+                draft.put(constraints.with_replaced(child, replace(found, enforced=True, validated=True)))
 
 
 # ── ALTER TABLE ─────────────────────────────────────────────────────────────────────────────────────────────────────
@@ -192,8 +195,7 @@ def _require_not_partition(table: Table) -> None:
         raise SqlError("42809", "cannot change inheritance of a partition")
 
 
-@as_generator
-def _inherit(environment: DdlEnvironment, oid: int, action: ast.AlterTableAction) -> None:
+def _inherit(environment: DdlEnvironment, oid: int, action: ast.AlterTableAction) -> Work:
     assert action.relation is not None
     draft = environment.draft
     child = draft.catalog.table(oid)
@@ -213,6 +215,7 @@ def _inherit(environment: DdlEnvironment, oid: int, action: ast.AlterTableAction
     for table in with_descendants(draft.catalog, child):  # Two concurrent statements must not close a cycle.
         draft.hold(table)
     link(environment, parent.oid, oid)
+    yield from inherited.inherit_not_null(environment, parent, oid)
 
 
 @as_generator

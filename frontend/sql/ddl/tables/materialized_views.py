@@ -74,7 +74,7 @@ def refresh_materialized_view(environment: DdlEnvironment, node: ast.RefreshMate
     found = names.require_relation(environment, node.relation)
     if not isinstance(found, Table):
         raise SqlError("42809", f'"{found.name}" is not a table or materialized view')
-    names.require_owner(environment, found)
+    environment.context.principal.require_maintain(found)
     if not isinstance(found, MaterializedView):
         raise SqlError("0A000", f'"{found.name}" is not a materialized view')
     names.require_unused(environment, found, "REFRESH MATERIALIZED VIEW")

@@ -18,6 +18,7 @@ from frontend.sql.binder.statement import Query, StatementBinding
 from frontend.sql.binder.write_targets import by_number, new_row_ids
 from frontend.sql.compiler.foreign_keys import parent_finder
 from frontend.sql.compiler.partition_routing import bound_test
+from frontend.sql.compiler.periods import PeriodFinder
 from frontend.sql.compiler.row_writer import value_text
 from frontend.sql.ddl import names
 from frontend.sql.ddl.environment import DdlEnvironment, Work
@@ -70,7 +71,9 @@ def inherited_columns(
             environment, child, options.get(own.name, ast.ColumnDefinition(own.name, None)), number, plain
         )
         inherited.check_generation(own, defined)
-        found.append(defined._replace(column=replace(own, not_null=own.not_null or defined.column.not_null)))
+        if defined.column.not_null:
+            own = replace(own, not_null=True, not_null_name=defined.column.not_null_name or own.not_null_name)
+        found.append(defined._replace(column=own))
     return found
 
 
@@ -243,6 +246,7 @@ def _require_unreferenced(environment: DdlEnvironment, parent: Table, child: Tab
         # Point the foreign key at the partition, and look up the key of every referencing row there.
         referenced = tuple([numbers[number] for number in declared.foreign_columns])
         finder = parent_finder(catalog, child, replace(declared, foreign_table=child.oid, foreign_columns=referenced))
+        find = finder.overlapping if isinstance(finder, PeriodFinder) else finder.find_all
         for leaf in leaves(catalog, referencing):
             # Each partition of the referencing table may have its columns in another order.
             places = [column_numbers(referencing, leaf)[number] - 1 for number in declared.columns]
@@ -250,7 +254,7 @@ def _require_unreferenced(environment: DdlEnvironment, parent: Table, child: Tab
                 for values in [tuple([row[place] for place in places]) for _, row in chunk]:
                     # A key with a NULL references nothing.
                     key = None if None in values else in_parent_types(referencing, parent, declared, values, context)
-                    if key is not None and finder.find(environment.transaction, key) is not None:
+                    if key is not None and find(environment.transaction, key):
                         columns = [leaf.columns[place] for place in places]
                         texts = [
                             value_text(each.type, value, context) for each, value in zip(columns, values, strict=True)

@@ -10,6 +10,7 @@ from frontend.sql.ddl.environment import DdlEnvironment
 from frontend.sql.ddl.kinds import ObjectKind, RecordKind, implements, missing
 from frontend.sql.ddl.routines import triggers
 from frontend.sql.ddl.stored.attributes import with_column
+from frontend.sql.ddl.table_parts import not_null
 from frontend.sql.ddl.table_parts.constraints import with_replaced
 from frontend.sql.ddl.table_parts.sequences import is_identity, linked_error
 from frontend.sql.ddl.tables.alter_partitioned import require_one_origin
@@ -185,6 +186,9 @@ class _Constraints(ObjectKind):
         names.require_owner(environment, found)
         old = node.object or ""
         constraint = next((item for item in found.all_constraints if item.name == old), None)
+        if (column := not_null.column_named(found, old)) is not None:
+            environment.draft.put(with_column(found, msgspec.structs.replace(column, not_null_name=node.new_name)))
+            return
         if constraint is None:
             raise SqlError("42704", f'constraint "{old}" for table "{found.name}" does not exist')
         if any(item.name == node.new_name for item in found.all_constraints):
@@ -218,6 +222,9 @@ class _Constraints(ObjectKind):
         table = names.require_table(environment, names.relation_name(node.names[:-1]))
         names.require_owner_of_part(environment, table)
         if triggers.change_constraint(environment, table, node.names[-1], comment=node.text):
+            return
+        if (column := not_null.column_named(table, node.names[-1])) is not None:
+            environment.draft.put(with_column(table, msgspec.structs.replace(column, not_null_comment=node.text)))
             return
         constraint = next((item for item in table.constraints if item.name == node.names[-1]), None)
         if constraint is None:

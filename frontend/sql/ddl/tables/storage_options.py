@@ -145,7 +145,7 @@ def _set_logged(environment: DdlEnvironment, oid: int, action: Action) -> None:
 def _check_identifies(table: Table, index: Index) -> None:
     """Raise 42809 or 0A000 unless the index identifies every row, as a replica identity must."""
     for wrong, word, code in (
-        (not index.unique, "non-unique", "42809"),
+        (not (index.unique or index.temporal_key), "non-unique", "42809"),
         (index.valid and not index.immediate, "non-immediate", "0A000"),
         (any(not part.number for part in index.key), "expression", "0A000"),
         (index.predicate is not None, "partial", "0A000"),

@@ -18,7 +18,7 @@ from frontend.sql.ddl.arguments.options import TABLE_OPTIONS, checked_options, w
 from frontend.sql.ddl.environment import DdlEnvironment, QueryRun, Steps, executes
 from frontend.sql.ddl.grants.default_privileges import initial_acl
 from frontend.sql.ddl.kinds import KINDS
-from frontend.sql.ddl.table_parts import constraints, indexes, partition_keys
+from frontend.sql.ddl.table_parts import constraints, indexes, not_null, partition_keys
 from frontend.sql.ddl.table_parts.columns import (
     COLUMNS_MAX,
     DefinedColumn,
@@ -179,6 +179,7 @@ def _define(environment: DdlEnvironment, table: Table, node: ast.CreateTable) ->
         _like_constraints(environment, table.oid, like, source, mapping)
     for item in references:
         yield from constraints.add_constraint(environment, table.oid, item, fresh=True)
+    not_null.move_to_columns(environment, table.oid)
     return "CREATE TABLE"
 
 
@@ -187,7 +188,7 @@ def _without_repeated_keys(wanted: Iterable[ast.Constraint]) -> list[ast.Constra
     kept: dict[object, ast.Constraint] = {}
     for place, item in enumerate(wanted):
         rule = tuple(item.columns), tuple(item.including), item.nulls_distinct, item.deferrable, item.initially_deferred
-        key = rule if item.kind in ("primary key", "unique") and item.index is None else place
+        key = (*rule, item.has_period) if item.kind in ("primary key", "unique") and item.index is None else place
         first = kept.get(key, item)
         kept[key] = msgspec.structs.replace(first, name=first.name or item.name)
     return list(kept.values())
@@ -235,6 +236,8 @@ def _like_columns(
         if column.dropped:
             continue
         mapping[column.number] = number
+
+        # The type and NOT NULL are always copied, and everything else only if INCLUDING names it.
         keeps_default = (
             "generated" in node.including if column.generated else "defaults" in node.including
         ) and column.default is not None
@@ -245,12 +248,17 @@ def _like_columns(
             typmod=column.typmod,
             collation=column.collation,
             not_null=column.not_null,
+            not_null_name=column.not_null_name,
+            not_null_comment=column.not_null_comment if "comments" in node.including else None,
             default=column.default if keeps_default else None,
             generated=column.generated and keeps_default,
+            is_virtual=column.is_virtual and keeps_default,
             comment=column.comment if "comments" in node.including else None,
             stored=column.stored if "storage" in node.including else "",
             compressed=column.compressed if "compression" in node.including else "",
         )
+
+        # An identity column gets a sequence of its own, with the options of the original.
         sequence: Sequence | None = None
         if column.identity and "identity" in node.including:
             old = environment.draft.catalog.objects[column.sequence]
@@ -284,10 +292,8 @@ def _like_constraints(
     draft = environment.draft
     with_comments = "comments" in node.including
 
-    if "constraints" in node.including:
-        for constraint in source.constraints:
-            if constraint.kind != "c":
-                continue
+    for constraint in source.constraints:
+        if constraint.is_not_null or (constraint.kind == "c" and "constraints" in node.including):
             copied = msgspec.structs.replace(
                 constraint,
                 oid=draft.new_oid(table_oid),
@@ -295,6 +301,7 @@ def _like_constraints(
                 comment=constraint.comment if with_comments else None,
                 parent=0,
                 is_local=True,
+                validated=constraint.validated or constraint.is_not_null,
             )
             table = draft.catalog.table(table_oid)
             # The table has also inherited a check of this name.
@@ -335,9 +342,9 @@ def _copy_index(
     ]
 
     # The copy gets a generated name, with PostgreSQL's suffix for its kind.
-    if index.primary:
+    if index.is_declared_primary:
         label = "pkey"
-    elif index.operators:
+    elif index.operators and not index.temporal_key:
         label = "excl"
     else:
         label = "key" if owner is not None else "idx"

@@ -45,11 +45,14 @@ def truncate(environment: DdlEnvironment, node: ast.Truncate) -> Steps:
     waiting = list(chosen.values())
     while waiting:
         table = waiting.pop(0)
+        referenced = {each.oid for each in (table, *ancestors(catalog, table))}
         for oid in [oid for each in (table, *ancestors(catalog, table)) for oid in each.referenced_by]:
             if oid in chosen:
                 continue
             referencing = catalog.table(oid)
             if not node.cascade:
+                if not any(each.enforced and each.foreign_table in referenced for each in referencing.constraints):
+                    continue  # Its foreign keys are NOT ENFORCED.
                 raise SqlError(
                     "0A000",
                     "cannot truncate a table referenced in a foreign key constraint",

@@ -72,13 +72,13 @@ def _defined_locale(environment: DdlEnvironment, written: Sequence[ast.Option]) 
             raise SqlError("42P17", 'collation "default" cannot be copied')
         return with_version(source.locale)
 
-    # Otherwise ICU needs LOCALE. libc needs LC_COLLATE and LC_CTYPE, and LOCALE sets both.
+    # Otherwise icu and builtin need LOCALE. libc needs LC_COLLATE and LC_CTYPE, and LOCALE sets both.
     values = {name: str(option.value) for name, option in options.items()}
     is_deterministic = "deterministic" not in options or boolean_option("deterministic", options["deterministic"].value)
     provider = values.get("provider", "libc").lower()
-    if provider not in ("icu", "libc"):
+    if provider not in ("builtin", "icu", "libc"):
         raise SqlError("42P17", f"unrecognized collation provider: {values['provider']}")
-    for needed in ("locale",) if provider == "icu" else ("lc_collate", "lc_ctype"):
+    for needed in ("locale",) if provider != "libc" else ("lc_collate", "lc_ctype"):
         if needed not in values and "locale" not in values:
             raise SqlError("42P17", f'parameter "{needed}" must be specified')
     if provider == "icu":
@@ -87,6 +87,8 @@ def _defined_locale(environment: DdlEnvironment, written: Sequence[ast.Option]) 
         raise SqlError("0A000", "nondeterministic collations not supported with this provider")
     elif "rules" in values:
         raise SqlError("42P17", "ICU rules cannot be specified unless locale provider is ICU")
+    elif provider == "builtin":
+        locale = collations.builtin_locale(values["locale"])
     else:
         locale = Locale(
             values.get("lc_collate") or values.get("locale", ""), values.get("lc_ctype") or values.get("locale", "")

@@ -72,14 +72,20 @@ def with_constraints(environment: DdlEnvironment, domain: Domain, constraints: l
     """Return the domain with the constraints and the default of CREATE DOMAIN."""
     nullable = None
     has_default = False
+
+    # The grammar is that of a column's constraints, of which a domain can have only NOT NULL, DEFAULT and CHECK.
     for constraint in constraints:
+        if constraint.enforced is not None:
+            raise SqlError("42P17", "specifying constraint enforceability not supported for domains")
         match constraint.kind:
             case "null" | "not null":
                 wanted = constraint.kind == "null"
                 if nullable not in (None, wanted):
                     raise SqlError("42601", "conflicting NULL/NOT NULL constraints")
+                if constraint.no_inherit:
+                    raise SqlError("42P17", "not-null constraints for domains cannot be marked NO INHERIT")
                 nullable = wanted
-                domain = msgspec.structs.replace(domain, not_null=not wanted)
+                domain = msgspec.structs.replace(domain, not_null=not wanted, not_null_name=constraint.name)
             case "default":
                 if has_default:
                     raise SqlError("42601", "multiple default expressions")
@@ -139,8 +145,17 @@ def require_domain(environment: DdlEnvironment, parts: list[str]) -> Domain:
     return found
 
 
+def _names_not_null(domain: Domain, name: str, *, is_generated_too: bool = True) -> bool:
+    """Check whether `name` is that of the domain's NOT NULL constraint, like `not_null.column_named` for a table."""
+    generated = names.object_name(domain.name, None, "not_null") if is_generated_too else None
+    is_hidden = any(constraint.name == name for constraint in domain.constraints)
+    return domain.not_null and name == (domain.not_null_name or generated) and not is_hidden
+
+
 def with_comment(domain: Domain, name: str, text: str | None) -> Domain:
     """Return the domain with a comment set on constraint `name`. Raise 42704 if there is none."""
+    if _names_not_null(domain, name):
+        return msgspec.structs.replace(domain, not_null_comment=text)
     if all(constraint.name != name for constraint in domain.constraints):
         raise SqlError("42704", f'constraint "{name}" for domain {domain.name} does not exist')
     constraints = [
@@ -155,13 +170,18 @@ def alter_domain(environment: DdlEnvironment, node: ast.AlterDomain) -> Steps:
     """Execute ALTER DOMAIN, except for RENAME TO, OWNER TO and SET SCHEMA."""
     domain = require_domain(environment, node.names)
     put = environment.draft.put
-    match node.action:
+    action = node.action
+    is_on_not_null = _names_not_null(domain, node.constraint_name or "", is_generated_too=not node.if_exists)
+    match "drop not null" if action == "drop constraint" and is_on_not_null else action:
+        case "rename constraint" if is_on_not_null:
+            put(msgspec.structs.replace(domain, not_null_name=node.new_name))
         case "set default" | "drop default":
             put(msgspec.structs.replace(domain, default=_default_text(environment, domain, node.expression)))
         case "drop not null":
-            put(msgspec.structs.replace(domain, not_null=False))
+            put(msgspec.structs.replace(domain, not_null=False, not_null_name=None, not_null_comment=None))
         case "set not null":
-            changed = msgspec.structs.replace(domain, not_null=True)
+            name = domain.not_null_name if node.constraint is None or domain.not_null else node.constraint.name
+            changed = msgspec.structs.replace(domain, not_null=True, not_null_name=name)
             put(changed)
             yield from _validate(environment, changed, None)
         case "add constraint":

@@ -1,7 +1,7 @@
 """Range and multirange functions and operators (PostgreSQL manual, 9.20). Comparisons are in `comparison_operators`.
 
 The arithmetic is in `frontend.types.ranges`. Operators that only depend on where their operands start and end treat a
-multirange as the single range that spans all its members (`_hull`). The others work on the members (`_members`). One
+multirange as the single range that spans all its members (`_hull`). The others work on the members (`members_of`). One
 function therefore handles all four combinations of range and multirange operands.
 """
 
@@ -43,7 +43,8 @@ def _hull(value: Either) -> Range:
     return Range(value[0].lower, value[-1].upper, value[0].bounds[0] + value[-1].bounds[1]) if value else EMPTY
 
 
-def _members(value: Either) -> Multirange:
+def members_of(value: Either) -> Multirange:
+    """Return a range or multirange as a multirange."""
     if isinstance(value, Range):
         return (value,) if value.bounds else ()
     return value
@@ -79,14 +80,14 @@ def _multirange_of_array(kind: RangeType, array: list[Any]) -> Multirange:
     return kind.merge(array)
 
 
-scalar("multirange(anyrange)")(_members)
+scalar("multirange(anyrange)")(members_of)
 for _kind in RANGE_TYPES.values():
     _name, _bound, _multirange = map(type_name, (_kind.oid, _kind.subtype, _kind.multirange))
     # The numrange and nummultirange constructors also serve user-defined range types
     # (frontend/sql/binder/range_constructors.py).
     scalar(f"{_name}({_bound},{_bound})", f"{_name}({_bound},{_bound},text)", typed="result")(_typed(construct))
     scalar(f"{_multirange}()")(tuple)
-    scalar(f"{_multirange}({_name})")(_members)
+    scalar(f"{_multirange}({_name})")(members_of)
     scalar(f"{_multirange}(_{_name})", typed="result")(_typed(_multirange_of_array))
 
 
@@ -174,7 +175,7 @@ def overlaps(kind: RangeType, left: Either, right: Either) -> bool:
     """Implement `&&`: check whether the operands have a value in common."""
     if isinstance(left, Range) and isinstance(right, Range):
         return kind.overlap(left, right)
-    return bool(kind.intersect_all(_members(left), _members(right)))
+    return bool(kind.intersect_all(members_of(left), members_of(right)))
 
 
 def contains(kind: RangeType, whole: Either, part: Either) -> bool:
@@ -186,7 +187,7 @@ def contains(kind: RangeType, whole: Either, part: Either) -> bool:
             and kind.lower_cut(whole) <= kind.lower_cut(part)
             and kind.upper_cut(part) <= kind.upper_cut(whole)
         )
-    return not kind.subtract_all(_members(part), whole)
+    return not kind.subtract_all(members_of(part), whole)
 
 
 def is_contained(kind: RangeType, part: Either, whole: Either) -> bool:
@@ -215,7 +216,7 @@ for _name, _test in {
 
 def contains_value(kind: RangeType, whole: Either, value: Any) -> bool:
     """Implement `@>` for an element: check whether `whole` contains a value of the subtype."""
-    if not kind.subtype and (members := _members(whole)):
+    if not kind.subtype and (members := members_of(whole)):
         bound = members[0].lower or members[0].upper
         value = bound_maker(bound[1])(value) if type(bound) is tuple else value
     if isinstance(whole, Range):
@@ -249,7 +250,7 @@ def union(kind: RangeType, left: Range, right: Range) -> Range:
 
 def difference(kind: RangeType, left: Range, right: Range) -> Range:
     """Implement `-` on ranges. Raises 22000 if the result would be two separate ranges."""
-    rest = kind.subtract_all(_members(left), _members(right))
+    rest = kind.subtract_all(members_of(left), members_of(right))
     if len(rest) > 1:
         raise SqlError("22000", "result of range difference would not be contiguous")
     return rest[0] if rest else EMPTY
@@ -288,7 +289,7 @@ class RangeUnion:
     def add(self, value: Either) -> None:
         if self.members is None:
             self.members = []
-        self.members.extend(_members(value))
+        self.members.extend(members_of(value))
 
     def result(self) -> Multirange | None:
         if self.members is None:

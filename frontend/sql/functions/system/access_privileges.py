@@ -155,7 +155,7 @@ def _fixed_family(relation: str, kind: str, privilege: str, *, public: bool) -> 
 
 _TABLE_PRIVILEGE_CODES = {
     "SELECT": "r", "INSERT": "a", "UPDATE": "w", "DELETE": "d", "TRUNCATE": "D", "REFERENCES": "x", "TRIGGER": "t",
-    "HISTORY": "H",
+    "MAINTAIN": "m", "HISTORY": "H",
 }  # fmt: skip
 _COLUMN_PRIVILEGE_CODES = {"SELECT": "r", "INSERT": "a", "UPDATE": "w", "REFERENCES": "x"}
 FAMILIES: dict[str, Family] = {

@@ -1,6 +1,6 @@
 """The server-side functions for large objects (PostgreSQL manual, chapter 35), which client libraries also call.
 
-They change the session's state and write rows, so they run like user-defined routines (`Routines.use_large_objects`).
+They change the session's state and write rows, so they run like user-defined routines (`Routines.use_session`).
 A descriptor that was opened only for reading keeps what its statement saw. Any other sees each statement's data.
 """
 
@@ -30,7 +30,7 @@ class Descriptor(NamedTuple):
 
 
 class Session(Protocol):
-    """What one call needs from its session. `frontend.session.commands.large_objects` describes the methods."""
+    """What one call needs from its session. `frontend.session.commands.session_calls` describes the methods."""
 
     context: Context
     descriptors: dict[int, Descriptor]
@@ -48,7 +48,7 @@ def _in_session[Function: Callable[..., Any]](*signatures: str, **keywords: str)
     def register(function: Function) -> Function:
         @scalar(*signatures, context=True)
         def call(context: Context, *arguments: Any) -> Any:
-            return context.routines.use_large_objects(partial(function, **keywords), arguments)
+            return context.routines.use_session(partial(function, **keywords), arguments)
 
         return function
 

@@ -10,6 +10,7 @@ from frontend.sql.parser.ast.base import Node, Option, RelationName, Statement
 class VacuumTarget(Node):
     relation: RelationName
     columns: list[str] = []
+    only: bool = False
 
 
 class Vacuum(Statement):

@@ -53,6 +53,7 @@ class ForeignKey(Node):
     on_update: ReferentialAction = "no action"
     on_delete: ReferentialAction = "no action"
     on_delete_columns: list[str] = []
+    has_period: bool = False
 
 
 class Constraint(Node):
@@ -60,11 +61,15 @@ class Constraint(Node):
 
     Attributes:
         columns: The columns of a table-level primary key, unique or foreign key constraint; [] in a column constraint.
-        expression: The expression of a default, a generated (STORED) column or a check.
+        expression: The expression of a default, a generated column or a check.
         identity_always: For an identity column, True for ALWAYS and False for BY DEFAULT.
         sequence: The sequence options of an identity column.
         index: The index named in PRIMARY KEY or UNIQUE USING INDEX.
         options: The index's storage parameters, from WITH (...).
+        is_virtual: The generated column is not STORED.
+        enforced: None if neither ENFORCED nor NOT ENFORCED was written.
+        has_period: The last of `columns` has WITHOUT OVERLAPS or, in a foreign key, PERIOD.
+        keeps_timing: ALTER CONSTRAINT changes only `enforced`, and not whether the constraint is deferrable.
     """
 
     kind: ConstraintKind
@@ -87,6 +92,10 @@ class Constraint(Node):
     exclusion_operators: list[OperatorName] = []
     exclusion_method: str | None = None
     where: Expression | None = None
+    is_virtual: bool = False
+    enforced: bool | None = None
+    has_period: bool = False
+    keeps_timing: bool = False
 
 
 class ColumnDefinition(Node):
@@ -232,6 +241,7 @@ AlterTableKind = Literal[
     "drop default",  # name
     "set not null",  # name
     "drop not null",  # name
+    "set expression",  # name, expression
     "drop expression",  # name, if_exists
     "add identity",  # name, constraint
     "set identity",  # name, sequence (plus an item "generated" with value True for ALWAYS)
@@ -242,7 +252,7 @@ AlterTableKind = Literal[
     "set storage",  # name, value
     "set compression",  # name, value
     "add constraint",  # constraint
-    "alter constraint",  # constraint (name, deferrable, initially_deferred)
+    "alter constraint",  # constraint (name, deferrable, initially_deferred, enforced, keeps_timing)
     "validate constraint",  # name; asynchronous is DSQL's ALTER TABLE ASYNC
     "drop constraint",  # name, if_exists, cascade
     "owner",  # role

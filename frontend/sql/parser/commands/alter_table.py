@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from frontend.errors import SqlError, unsupported
 from frontend.sql.parser import ast
-from frontend.sql.parser.commands.clauses import parse_relation_options, parse_role
+from frontend.sql.parser.commands.clauses import parse_relation_options, parse_role, parse_statistics_target
 from frontend.sql.parser.commands.tables import (
     at_table_constraint,
     parse_column_definition,
@@ -197,6 +197,9 @@ def _parse_alter_action(parser: Parser, position: int) -> ast.AlterTableAction:
     if parser.accept("constraint"):
         constraint = ast.Constraint("foreign key", parser.name(), position=position)
         start = parser.position
+        if parser.type == "inherit" or (parser.type, parser.ahead()) == ("no", "inherit"):
+            hint = "Drop the NOT NULL constraint, and add it again."
+            raise unsupported("ALTER CONSTRAINT … [NO] INHERIT", position=start, hint=hint)
         parse_table_constraint_attributes(parser, constraint)
         if constraint.not_valid:
             raise SqlError("0A000", "FOREIGN KEY constraints cannot be marked NOT VALID", position=start)
@@ -206,7 +209,9 @@ def _parse_alter_action(parser: Parser, position: int) -> ast.AlterTableAction:
     if parser.type == "INTEGER":  # An expression column of an index has no name, only a number.
         number = parser.integer()
         parser.expect("set", "statistics")
-        return make("set statistics", None, value=str(parser.signed_integer()), number=number, position=position)
+        return make(
+            "set statistics", None, value=str(parse_statistics_target(parser)), number=number, position=position
+        )
 
     name = parser.name()
     if parser.type == "set":
@@ -260,10 +265,12 @@ def _parse_alter_column_set(parser: Parser, name: str, position: int) -> ast.Alt
         return make("set default", name, expression=parser.expression(), position=position)
     if parser.accept_phrase("not", "null"):
         return make("set not null", name, position=position)
+    if parser.accept_phrase("expression", "as"):
+        return make("set expression", name, expression=parser.enclosed(parser.expression), position=position)
     if parser.accept("data"):  # SET DATA TYPE
         return _parse_alter_column_type(parser, name, position)
     if parser.accept("statistics"):
-        return make("set statistics", name, number=parser.signed_integer(), position=position)
+        return make("set statistics", name, number=parse_statistics_target(parser), position=position)
     if parser.accept("storage"):
         # DEFAULT is reserved, so `name` would reject it.
         value = "default" if parser.accept("default") else parser.name()
@@ -298,6 +305,8 @@ def _parse_set_action(parser: Parser, position: int) -> ast.AlterTableAction:
     if parser.ahead() == "(":
         parser.advance()
         return make("set options", options=parse_relation_options(parser), position=position)
+    if parser.accept("set", "access", "method", "default"):
+        return make("set access method", value="heap", position=position)
     if parser.ahead() in ("tablespace", "access"):
         return make(parser.expect_phrase("set tablespace", "set access method"), value=parser.name(), position=position)
     return make(

@@ -189,3 +189,8 @@ def parse_function_type(parser: Parser) -> ast.TypeName:
         parser.expect("%", "type")
         name.percent_type = True
     return name
+
+
+def parse_statistics_target(parser: Parser) -> int:
+    """Parse the value of SET STATISTICS. DEFAULT is the same as -1."""
+    return -1 if parser.accept("default") else parser.signed_integer()

@@ -25,14 +25,15 @@ def parse_vacuum(parser: Parser) -> ast.Vacuum:
             if parser.type == word or (word == "analyze" and parser.type == "analyse"):
                 parser.advance()
                 result.options.append(Option(word, position=start))
-    if parser.type in COLUMN_NAMES:
+    if parser.type in COLUMN_NAMES or parser.type == "only":
         result.targets = parser.list_of(_parse_vacuum_target, parser)
     return result
 
 
 def _parse_vacuum_target(parser: Parser) -> ast.VacuumTarget:
     position = parser.position
-    result = ast.VacuumTarget(parser.relation(), position=position)
+    table = parser.table_item_bare()
+    result = ast.VacuumTarget(table.relation, only=table.only, position=position)
     if parser.type == "(":
         result.columns = parser.names_in_parentheses()
     return result

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Literal
 
-from frontend.errors import SqlError
+from frontend.errors import SqlError, unsupported
 from frontend.sql.parser import ast
 from frontend.sql.parser.commands.clauses import parse_function_signature, parse_role, parse_roles
 from frontend.sql.parser.commands.settings import parse_set_or_reset, parse_variable_name
@@ -323,6 +323,8 @@ def parse_alter_default_privileges(parser: Parser) -> ast.AlterDefaultPrivileges
     grant_option = not grant and parser.accept_phrase("grant", "option", "for")
     privileges = _parse_privileges(parser)
     parser.expect("on")
+    if parser.type == "large" and parser.at_word("objects", 1):
+        raise unsupported("ALTER DEFAULT PRIVILEGES ON LARGE OBJECTS", position=parser.position)
     kinds = {**ALL_IN_SCHEMA, "types": "type", "schemas": "schema"}
     del kinds["procedures"]
     action = ast.Grant(grant, privileges, kinds[parser.one_of(*kinds)], [], position=start)

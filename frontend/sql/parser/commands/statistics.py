@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from frontend.errors import SqlError
 from frontend.sql.parser import ast
-from frontend.sql.parser.commands.clauses import parse_alter_named
+from frontend.sql.parser.commands.clauses import parse_alter_named, parse_statistics_target
 from frontend.sql.parser.commands.tables import parse_key_expression
 from frontend.sql.parser.productions import production
 from frontend.sql.parser.queries import Parser
@@ -56,4 +56,4 @@ def parse_alter_statistics(parser: Parser) -> ast.Statement:
     if not if_exists and parser.accept("schema"):
         return ast.SetSchema("statistics", parser.name(), names=names, position=position)
     parser.expect("statistics")
-    return AlterStatistics(names, parser.signed_integer(), if_exists, position=position)
+    return AlterStatistics(names, parse_statistics_target(parser), if_exists, position=position)

@@ -32,6 +32,7 @@ LIKE_PARTS = (
     "storage",
 )
 _ATTRIBUTES = ("deferrable", "not deferrable", "not valid", "initially deferred", "initially immediate", "no inherit")
+_ENFORCEMENTS = {"ENFORCED", "NOT ENFORCED"}
 CONSTRAINT_START = frozenset(("constraint", "check", "unique", "primary", "foreign"))
 
 
@@ -109,6 +110,8 @@ def _parse_table_storage(parser: Parser, result: ast.CreateTable) -> None:
 
 def at_table_constraint(parser: Parser) -> bool:
     """Check whether a table constraint starts here. EXCLUDE is not reserved and may also name a column."""
+    if parser.type == "not":
+        return parser.ahead() == "null"
     return parser.type in CONSTRAINT_START or (parser.type == "exclude" and parser.ahead() in ("(", "using"))
 
 
@@ -181,7 +184,7 @@ def parse_column_constraints(parser: Parser, column: ast.ColumnDefinition) -> No
 
 
 def _parse_constraint_attribute(parser: Parser, constraints: list[ast.Constraint], seen: set[str]) -> bool:
-    """Parse an optional `[NOT] DEFERRABLE` or `INITIALLY ...` and apply it to the last constraint.
+    """Parse an optional `[NOT] DEFERRABLE`, `INITIALLY ...` or `[NOT] ENFORCED` and apply it to the last constraint.
 
     Return whether a clause was present. `seen` holds the clauses already given for that constraint, and is updated.
     """
@@ -192,14 +195,16 @@ def _parse_constraint_attribute(parser: Parser, constraints: list[ast.Constraint
         word = "NOT DEFERRABLE"
     elif parser.accept("initially"):
         word = "INITIALLY " + parser.one_of("deferred", "immediate").upper()
-    else:
+    elif not (word := _parse_enforcement(parser)):
         return False
     last = constraints[-1] if constraints else None
-    if last is None or last.kind not in ("primary key", "unique", "exclusion", "foreign key"):
+    kinds = ("check", "foreign key") if word in _ENFORCEMENTS else ("primary key", "unique", "exclusion", "foreign key")
+    if last is None or last.kind not in kinds:
         raise parser.failure(f"misplaced {word} clause", position)
     for pair, label in (
         ({"DEFERRABLE", "NOT DEFERRABLE"}, "DEFERRABLE/NOT DEFERRABLE"),
         ({"INITIALLY IMMEDIATE", "INITIALLY DEFERRED"}, "INITIALLY IMMEDIATE/DEFERRED"),
+        (_ENFORCEMENTS, "ENFORCED/NOT ENFORCED"),
     ):
         if word in pair and seen & pair:
             raise parser.failure(f"multiple {label} clauses not allowed", position)
@@ -210,14 +215,22 @@ def _parse_constraint_attribute(parser: Parser, constraints: list[ast.Constraint
         last.deferrable = True
     elif word == "INITIALLY DEFERRED":
         last.deferrable = last.initially_deferred = True
+    elif word in _ENFORCEMENTS:
+        last.enforced = word == "ENFORCED"
     return True
+
+
+def _parse_enforcement(parser: Parser) -> str:
+    """Parse an optional `[NOT] ENFORCED`, and return it in uppercase, or ""."""
+    is_negated = parser.type == "not" and parser.at_word("enforced", 1) and parser.accept("not")
+    return "NOT " * is_negated + "ENFORCED" if parser.accept_word("enforced") else ""
 
 
 def _parse_column_constraint(parser: Parser, position: int) -> ast.Constraint | None:
     """Parse one column constraint (`ColConstraintElem` in gram.y). Return None if none follows."""
     kind = parser.type
     if parser.accept_phrase("not", "null"):
-        return ast.Constraint("not null", position=position)
+        return ast.Constraint("not null", no_inherit=parser.accept_phrase("no", "inherit"), position=position)
     if parser.accept("null"):
         return ast.Constraint("null", position=position)
     if kind in ("unique", "primary"):
@@ -231,12 +244,12 @@ def _parse_column_constraint(parser: Parser, position: int) -> ast.Constraint | 
     if kind == "generated":
         return parse_generated(parser, position)
     if kind == "references":
-        return ast.Constraint("foreign key", references=_parse_references(parser), position=position)
+        return ast.Constraint("foreign key", references=_parse_references(parser, of_column=True), position=position)
     return None
 
 
 def parse_generated(parser: Parser, position: int) -> ast.Constraint:
-    """Parse the GENERATED clause of an identity column or a stored generated column."""
+    """Parse the GENERATED clause of an identity column or a generated column."""
     parser.expect("generated")
     always = parser.expect_phrase("always", "by default") == "always"
     parser.expect("as")
@@ -250,17 +263,31 @@ def parse_generated(parser: Parser, position: int) -> ast.Constraint:
         return result
     parser.expect("(")
     result = ast.Constraint("generated", expression=parser.expression(), position=position)
-    parser.expect(")", "stored")
+    parser.expect(")")
+    result.is_virtual = parser.accept_word("virtual", "stored") != "stored"
     if not always:
         raise SqlError("42601", "for a generated column, GENERATED ALWAYS must be specified", position=position)
     return result
 
 
-def _parse_references(parser: Parser) -> ast.ForeignKey:
+def _parse_columns_and_period(parser: Parser) -> tuple[list[str], bool]:
+    """Parse `(column [, ...] [, PERIOD column])`. Return (all names, whether the last is a period)."""
+    parser.expect("(")
+    columns, has_period = [parser.name()], False
+    while not has_period and parser.accept(","):
+        has_period = parser.ahead() not in (",", ")") and parser.accept_word("period") is not None
+        columns.append(parser.name())
+    parser.expect(")")
+    return columns, has_period
+
+
+def _parse_references(parser: Parser, *, of_column: bool = False) -> ast.ForeignKey:
     position = parser.begin("references")
     result = ast.ForeignKey(parser.relation(), position=position)
-    if parser.type == "(":
+    if parser.type == "(" and of_column:
         result.columns = parser.names_in_parentheses()
+    elif parser.type == "(":
+        result.columns, result.has_period = _parse_columns_and_period(parser)
     if parser.accept("match"):
         if parser.type == "partial":
             raise SqlError("0A000", "MATCH PARTIAL not yet implemented", position=parser.position - 6)
@@ -298,7 +325,10 @@ def _parse_key_constraint(parser: Parser, position: int, *, with_columns: bool) 
         if parser.accept_phrase("using", "index"):
             result.index = parser.name()
             return result
-        result.columns = parser.names_in_parentheses()
+        parser.expect("(")
+        result.columns = parser.names()
+        result.has_period = parser.accept("without", "overlaps")
+        parser.expect(")")
         if parser.accept("include"):
             result.including = parser.names_in_parentheses()
     if parser.accept("with"):
@@ -316,11 +346,14 @@ def parse_table_constraint(parser: Parser) -> ast.Constraint:
         result = ast.Constraint("check", expression=parser.enclosed(parser.expression), position=position)
     elif kind in ("unique", "primary"):
         result = _parse_key_constraint(parser, position, with_columns=True)
+    elif parser.accept("not", "null"):
+        result = ast.Constraint("not null", columns=[parser.name()], position=position)
     elif kind == "exclude":
         result = _parse_exclusion(parser, position)
     elif kind == "foreign":
         parser.expect("foreign", "key")
-        result = ast.Constraint("foreign key", columns=parser.names_in_parentheses(), position=position)
+        result = ast.Constraint("foreign key", position=position)
+        result.columns, result.has_period = _parse_columns_and_period(parser)
         result.references = _parse_references(parser)
     else:
         raise parser.error()
@@ -355,7 +388,7 @@ def _parse_exclusion(parser: Parser, position: int) -> ast.Constraint:
 
 
 def parse_table_constraint_attributes(parser: Parser, result: ast.Constraint) -> None:
-    """Parse DEFERRABLE, INITIALLY, NOT VALID and NO INHERIT (`ConstraintAttributeSpec` in gram.y).
+    """Parse DEFERRABLE, INITIALLY, NOT VALID, NO INHERIT and ENFORCED (`ConstraintAttributeSpec` in gram.y).
 
     As in PostgreSQL, raise 42601 if they conflict and 0A000 if one does not apply to this kind of constraint.
     """
@@ -366,26 +399,31 @@ def parse_table_constraint_attributes(parser: Parser, result: ast.Constraint) ->
         position = parser.position
         if parser.type == "not" and parser.ahead() in NEGATABLE:
             raise parser.error()
-        if (attribute := parser.phrase(_ATTRIBUTES)) is None:
+        if (attribute := _parse_enforcement(parser) or parser.phrase(_ATTRIBUTES)) is None:
             break
         seen.add(attribute.upper())
-        if {"DEFERRABLE", "NOT DEFERRABLE"} <= seen or {"INITIALLY DEFERRED", "INITIALLY IMMEDIATE"} <= seen:
+        opposites = {"DEFERRABLE", "NOT DEFERRABLE"}, {"INITIALLY DEFERRED", "INITIALLY IMMEDIATE"}, _ENFORCEMENTS
+        if any(pair <= seen for pair in opposites):
             raise parser.failure("conflicting constraint properties", position)
         if {"NOT DEFERRABLE", "INITIALLY DEFERRED"} <= seen:
             raise parser.failure("constraint declared INITIALLY DEFERRED must be DEFERRABLE", position)
     if seen & {"DEFERRABLE", "INITIALLY DEFERRED"}:
-        if result.kind == "check":
+        if result.kind in ("check", "not null"):
             raise SqlError("0A000", f"{label} constraints cannot be marked DEFERRABLE", position=start)
         result.deferrable = True
     result.initially_deferred = "INITIALLY DEFERRED" in seen
     if "NOT VALID" in seen:
-        if result.kind not in ("check", "foreign key"):
+        if result.kind not in ("check", "foreign key", "not null"):
             raise SqlError("0A000", f"{label} constraints cannot be marked NOT VALID", position=start)
         result.not_valid = True
     if "NO INHERIT" in seen:
-        if result.kind != "check":
+        if result.kind not in ("check", "not null"):
             raise SqlError("0A000", f"{label} constraints cannot be marked NO INHERIT", position=start)
         result.no_inherit = True
+    for word in seen & _ENFORCEMENTS:
+        if result.kind not in ("check", "foreign key"):
+            raise SqlError("0A000", f"{label} constraints cannot be marked {word}", position=start)
+        result.enforced, result.keeps_timing = word == "ENFORCED", len(seen) == 1
 
 
 def _parse_partition_by(parser: Parser) -> ast.PartitionBy:

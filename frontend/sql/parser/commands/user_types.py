@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from frontend.errors import unsupported
 from frontend.sql.parser import ast
 from frontend.sql.parser.commands.clauses import parse_alter_named
 from frontend.sql.parser.commands.tables import parse_column_constraints
@@ -105,6 +106,8 @@ def parse_alter_domain(parser: Parser) -> ast.Statement:
             result.cascade = parser.cascade()
     elif parser.accept("add"):
         result.action, result.constraint = "add constraint", _parse_domain_constraint(parser)
+        if result.constraint.kind == "not null":
+            result.action = "set not null"
     elif parser.accept_phrase("validate", "constraint"):
         result.action, result.constraint_name = "validate constraint", parser.name()
     elif parser.accept("rename", "constraint"):
@@ -117,12 +120,16 @@ def parse_alter_domain(parser: Parser) -> ast.Statement:
 
 
 def _parse_domain_constraint(parser: Parser) -> ast.Constraint:
-    """Parse `[CONSTRAINT name] CHECK (...) [NOT VALID]`."""
+    """Parse `[CONSTRAINT name] CHECK (...) [NOT VALID]` or `[CONSTRAINT name] NOT NULL`."""
     position = parser.position
     name = parser.name() if parser.accept("constraint") else None
+    if parser.accept("not", "null"):
+        return ast.Constraint("not null", name, position=position)
     parser.expect("check", "(")
     result = ast.Constraint("check", name, expression=parser.expression(), position=position)
     parser.expect(")")
+    if parser.at_word("enforced") or (parser.type == "not" and parser.at_word("enforced", 1)):
+        raise unsupported("[NOT] ENFORCED for a constraint of a domain", position=parser.position)
     result.not_valid = parser.accept_phrase("not", "valid")
     return result
 
@@ -140,6 +147,8 @@ def parse_alter_type(parser: Parser) -> ast.Statement:
             result.place = parser.one_of("before", "after")
             result.neighbor = parser.string()
         return result
+    if parser.accept("drop", "value"):
+        raise unsupported("ALTER TYPE … DROP VALUE", position=position)
     if parser.type in ("add", "drop", "alter"):
         actions = parser.list_of(_parse_attribute_action, parser)
         return ast.AlterComposite(names, actions, position=position)

@@ -1,4 +1,4 @@
-"""The session's side of the functions for large objects: snapshots, descriptors and new OIDs."""
+"""The session's side of the functions for large objects and for imported statistics."""
 
 from __future__ import annotations
 
@@ -8,17 +8,19 @@ from typing import TYPE_CHECKING
 
 from frontend.errors import SqlError, unsupported
 from frontend.sql.executor.large_objects import LargeObjects, LargeObjectWriter
+from frontend.sql.planner.statistics_import import StatisticsImport
 
 if TYPE_CHECKING:
     from frontend.session.state.client import Client
     from frontend.sql.functions.system.large_objects import Descriptor
     from frontend.transaction.visibility import Reader
+    from storage.catalog.objects import Table
 
 DESCRIPTORS_MAX = 100_000
 
 
-class LargeObjectCall:
-    """Implements `frontend.sql.functions.system.large_objects.Session` for one call.
+class SessionCall:
+    """Implements the `Session` of `large_objects` and `statistics_import` in `frontend.sql.functions.system`.
 
     Args:
         view: What the calling statement reads, or None outside a plan.
@@ -39,12 +41,21 @@ class LargeObjectCall:
         return LargeObjects(self._block.reader(), self._database)
 
     def writer(self, command: str) -> LargeObjectWriter:
-        """Return the writer. Raise 25006 in a read-only transaction, and 0A000 where no routine may write either."""
+        """Return the writer of large objects. Raise as `_require_writable` does."""
+        self._require_writable(command)
+        return LargeObjectWriter(self._transaction, self._database)
+
+    def statistics(self, command: str, table: Table) -> StatisticsImport:
+        """Return the writer of a table's statistics. Raise as `_require_writable` does."""
+        self._require_writable(command)
+        return StatisticsImport(self._transaction, table, self._client.services.statistics)
+
+    def _require_writable(self, command: str) -> None:
+        """Raise 25006 in a read-only transaction, and 0A000 where no routine may write either."""
         if self._transaction.read_only:
             raise SqlError("25006", f"cannot execute {command} in a read-only transaction")
         if self._transaction.buffer.write_only is not None or (self._block.draft and self._block.draft.is_indexing):
             raise unsupported("a write by a function that an index or a constraint calls")
-        return LargeObjectWriter(self._transaction, self._database)
 
     def next_oid(self) -> int:
         """Return an OID that has not been assigned recently. An object may still have it."""

@@ -1,0 +1,70 @@
+-- NOT NULL with a name, as a table constraint, NOT VALID and NO INHERIT.
+CREATE TYPE pair AS (x int, y int);
+CREATE TABLE t (a int CONSTRAINT has_a NOT NULL, b int, c int NOT NULL NO INHERIT, d int, p pair, CONSTRAINT has_b NOT NULL b);
+CREATE TABLE child (NOT NULL d) INHERITS (t);
+INSERT INTO t VALUES (1, NULL, 1);
+INSERT INTO t VALUES (1, 1, NULL);
+INSERT INTO t VALUES (1, 1, 1);
+INSERT INTO child VALUES (1, 1, NULL, NULL);
+INSERT INTO child VALUES (1, 1, NULL, 1);
+SELECT count(c), count(*) FILTER (WHERE c IS NULL) FROM t;
+COMMENT ON CONSTRAINT has_a ON t IS 'always';
+COMMENT ON CONSTRAINT child_d_not_null ON child IS 'here';
+ALTER TABLE child DROP CONSTRAINT child_d_not_null;
+INSERT INTO child VALUES (2, 2);
+-- NOT VALID applies to new rows, also in children.
+ALTER TABLE t ADD CONSTRAINT has_d NOT NULL d NOT VALID;
+SELECT pg_get_constraintdef(oid), convalidated FROM pg_constraint WHERE conrelid = 't'::regclass AND conname IN ('has_d', 't_c_not_null') ORDER BY 1;
+INSERT INTO child VALUES (3, 3);
+UPDATE t SET a = 5;
+SELECT a FROM t WHERE d IS NULL ORDER BY 1;
+ALTER TABLE child DROP CONSTRAINT has_d;
+UPDATE ONLY t SET d = 0;
+ALTER TABLE t VALIDATE CONSTRAINT has_d;
+CREATE TABLE copied (LIKE t);
+INSERT INTO copied VALUES (1, 1, 1);
+INSERT INTO copied VALUES (1, 1, NULL, 1);
+CREATE TABLE joining (LIKE t);
+ALTER TABLE joining INHERIT t;
+UPDATE t SET d = 0;
+ALTER TABLE t VALIDATE CONSTRAINT has_d;
+SELECT attrelid::regclass, attnotnull FROM pg_attribute WHERE attname = 'd' AND attrelid IN ('t'::regclass, 'child'::regclass) ORDER BY 1;
+ALTER TABLE t VALIDATE CONSTRAINT has_d;
+ALTER TABLE t RENAME CONSTRAINT has_d TO needs_d;
+ALTER TABLE t DROP CONSTRAINT needs_d;
+INSERT INTO t VALUES (4, 4, 4);
+ALTER TABLE t ALTER c DROP NOT NULL;
+INSERT INTO t VALUES (5, 5);
+ALTER TABLE t ADD NOT NULL missing;
+-- A row of NULLs is not NULL.
+ALTER TABLE t ADD NOT NULL p NOT VALID;
+INSERT INTO t VALUES (6, 6, 6, 6, ROW(NULL, NULL));
+UPDATE t SET p = (1, 1);
+ALTER TABLE t ALTER p SET NOT NULL;
+ALTER TABLE t DROP CONSTRAINT t_p_not_null;
+INSERT INTO t VALUES (7, 7);
+CREATE TABLE x (a int, NOT NULL a DEFERRABLE);
+CREATE TABLE x (a int NOT NULL NO INHERIT) PARTITION BY LIST (a);
+-- Partitions
+CREATE TABLE parted (k int, v int) PARTITION BY LIST (k);
+CREATE TABLE one PARTITION OF parted FOR VALUES IN (1);
+INSERT INTO parted VALUES (1, NULL);
+ALTER TABLE parted ADD CONSTRAINT has_v NOT NULL v NOT VALID;
+CREATE TABLE two (k int, v int NOT NULL);
+ALTER TABLE parted ATTACH PARTITION two FOR VALUES IN (2);
+INSERT INTO parted VALUES (1, NULL);
+ALTER TABLE parted VALIDATE CONSTRAINT has_v;
+DELETE FROM parted;
+ALTER TABLE parted VALIDATE CONSTRAINT has_v;
+INSERT INTO parted VALUES (1, NULL);
+-- Domains
+CREATE DOMAIN needed AS int;
+ALTER DOMAIN needed ADD CONSTRAINT present NOT NULL;
+COMMENT ON CONSTRAINT present ON DOMAIN needed IS 'always';
+SELECT NULL::needed;
+ALTER DOMAIN needed DROP CONSTRAINT present;
+SELECT NULL::needed;
+-- Other new forms
+ALTER TABLE t ALTER a SET STATISTICS DEFAULT, SET ACCESS METHOD DEFAULT, SET (vacuum_max_eager_freeze_failure_rate = 0.5, autovacuum_vacuum_max_threshold = 9);
+ANALYZE ONLY copied, t *;
+CLUSTER (VERBOSE false);

@@ -1,0 +1,57 @@
+-- Virtual generated columns, and SET EXPRESSION.
+CREATE TABLE t (id int PRIMARY KEY, net numeric, gross numeric GENERATED ALWAYS AS (net * 1.2) CHECK (gross < 100), twice int GENERATED ALWAYS AS (id * 2) VIRTUAL NOT NULL, kept int GENERATED ALWAYS AS (id + 1) STORED UNIQUE);
+INSERT INTO t VALUES (1, 10), (2, NULL) RETURNING *;
+INSERT INTO t VALUES (3, 1, 1);
+INSERT INTO t VALUES (1, 20) ON CONFLICT (id) DO UPDATE SET net = excluded.gross RETURNING gross;
+UPDATE t SET gross = 1;
+UPDATE t SET net = twice WHERE gross IS NULL RETURNING t;
+-- diverges: the detail shows the values of virtual columns
+UPDATE t SET net = 1000;
+SELECT *, t FROM t ORDER BY gross;
+SELECT a.id, b.twice FROM t a LEFT JOIN t b ON b.id = a.twice ORDER BY 1;
+SELECT attname, attgenerated FROM pg_attribute WHERE attrelid = 't'::regclass AND attnum > 0 ORDER BY attnum;
+COPY t TO STDOUT;
+-- diverges: PostgreSQL cannot yet check the new values
+ALTER TABLE t ALTER gross SET EXPRESSION AS (net * 100);
+ALTER TABLE t DROP CONSTRAINT t_gross_check;
+-- diverges: the value is computed when the row is written
+ALTER TABLE t ADD failing int GENERATED ALWAYS AS (id / 0);
+SET client_min_messages = warning;
+ALTER TABLE t DROP IF EXISTS failing;
+RESET client_min_messages;
+ALTER TABLE t ADD half numeric GENERATED ALWAYS AS (net / 2);
+ALTER TABLE t ALTER half SET EXPRESSION AS (net / 4), ALTER kept SET EXPRESSION AS (id + 10);
+SELECT * FROM t WHERE kept = 11;
+ALTER TABLE t ALTER twice SET EXPRESSION AS (NULL);
+ALTER TABLE t ALTER kept SET EXPRESSION AS (1);
+ALTER TABLE t ALTER kept SET EXPRESSION AS (random());
+ALTER TABLE t ALTER net SET EXPRESSION AS (1);
+CREATE TABLE follower (kept int REFERENCES t (kept));
+INSERT INTO follower VALUES (11);
+ALTER TABLE t ALTER kept SET EXPRESSION AS (id + 20);
+ALTER TABLE t ALTER half DROP EXPRESSION;
+CREATE INDEX ON t (gross);
+CREATE INDEX ON t (id) WHERE gross > 0;
+ALTER TABLE t ADD UNIQUE (twice);
+ALTER TABLE t ADD FOREIGN KEY (twice) REFERENCES t NOT VALID;
+CREATE STATISTICS ON id, twice FROM t;
+CREATE DOMAIN small AS int;
+CREATE FUNCTION same(int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN $1; END';
+ALTER TABLE t ADD wrong small GENERATED ALWAYS AS (id);
+ALTER TABLE t ADD wrong int GENERATED ALWAYS AS (same(id));
+CREATE TABLE wrong (twice int GENERATED ALWAYS AS (id) STORED) INHERITS (t);
+CREATE TABLE child (twice int GENERATED ALWAYS AS (id*2)) INHERITS (t);
+CREATE TABLE copied (LIKE t INCLUDING GENERATED);
+INSERT INTO child VALUES (5, 5);
+INSERT INTO copied VALUES (5, 5) RETURNING *;
+ALTER TABLE t ALTER half SET EXPRESSION AS (net / 5);
+SELECT id, twice, half FROM t ORDER BY 1;
+ALTER TABLE copied ENABLE ROW LEVEL SECURITY;
+CREATE POLICY low ON copied USING (twice < 5);
+GRANT USAGE ON SCHEMA virtual_columns TO pg_monitor;
+GRANT SELECT, INSERT ON copied TO pg_monitor;
+SET ROLE pg_monitor;
+INSERT INTO copied VALUES (2, 1);
+INSERT INTO copied VALUES (3, 1);
+SELECT id FROM copied;
+RESET ROLE;
