@@ -5,11 +5,15 @@ Method: the scripts in sql_later/ are compared as in test_sql.py and test_contex
 
 from __future__ import annotations
 
+import subprocess
 from pathlib import Path
 
 import psycopg
 import pytest
 
+from frontend.sql.ddl.format_gate import required_format
+from loadtest.postgresql import INSTALLED_LATER
+from storage.catalog.objects import View
 from tests.compat.contexts import compare_contexts
 from tests.compat.differential import differences
 from tests.oracle import Oracle
@@ -85,3 +89,62 @@ def test_copy_names_the_rows_that_it_skips(boreal: Server, oracle_18: Oracle) ->
             return notices, connection.execute("SELECT count(*), sum(id) FROM skipped").fetchall()
 
     assert load(boreal.dsn) == load(oracle_18.dsn)
+
+
+@pytest.mark.parametrize(
+    ("query", "record_format"),
+    [
+        ("SELECT json_value(doc, '$.a') FROM public.t", 7),
+        ("SELECT a FROM JSON_TABLE('1', '$' COLUMNS (a integer))", 7),
+        ("SELECT (now() AT LOCAL)", 7),
+        ("SELECT public.json_value(doc, 'JSON_VALUE('), json(doc) FROM public.t", 0),
+    ],
+)
+def test_stored_syntax_waits_for_the_end_of_an_upgrade(query: str, record_format: int) -> None:
+    assert required_format(View(oid=20000, name="v", schema=2200, columns=(), query=query)) == record_format
+
+
+DUMPED = """
+    CREATE SCHEMA later_dump;
+    SET search_path = later_dump;
+    CREATE DOMAIN code AS text CHECK (json_exists(json_scalar(VALUE), '$ ? (@ starts with "a")'));
+    CREATE TABLE docs (
+        doc jsonb DEFAULT JSON_QUERY('[{}]', '$[0]' EMPTY OBJECT ON ERROR),
+        raw text CHECK (JSON_SERIALIZE(JSON(raw WITH UNIQUE KEYS) RETURNING varchar(99)) <> ''),
+        n int GENERATED ALWAYS AS (JSON_VALUE(doc, '$.n' RETURNING int DEFAULT -1 ON EMPTY ERROR ON ERROR)) STORED,
+        span interval DEFAULT 'infinity'
+    );
+    CREATE INDEX ON docs (json_value(doc, '$.name')) WHERE JSON_EXISTS(doc, '$ ? (@.n > $m)' PASSING 1 AS m);
+    CREATE VIEW parts AS SELECT t.*, now() AT LOCAL IS NULL AS never
+    FROM docs, JSON_TABLE(doc, '$' PASSING n AS "N" COLUMNS (
+        i FOR ORDINALITY, name code DEFAULT 'ab' ON EMPTY, big bool EXISTS PATH '$ ? ($N > 1)',
+        NESTED '$.tags[*]' AS tags COLUMNS (tag text FORMAT JSON PATH '$' OMIT QUOTES, a jsonb PATH '$' WITH WRAPPER)
+    ) ERROR ON ERROR) t;
+    CREATE FUNCTION clear() RETURNS SETOF int BEGIN ATOMIC
+        UPDATE docs SET doc = '{}' RETURNING WITH (OLD AS o) o.n - new.n; END;
+    INSERT INTO docs (doc, raw) VALUES ('{"n": 2, "tags": ["x"]}', '{}')"""
+
+
+@pytest.mark.release
+def test_dumps_restore_in_both_directions(boreal: Server, oracle_18: Oracle) -> None:
+    """The schema goes from PostgreSQL 18 to Boreal and back, and must then be dumped as it was at first."""
+
+    def run(program: str, dsn: str, *arguments: str, given: str | None = None) -> str:
+        command = [str(INSTALLED_LATER / "bin" / program), "-d", dsn, *arguments]
+        done = subprocess.run(command, input=given, capture_output=True, text=True, check=False)
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
+    def move(source: str, target: str) -> str:
+        dump = run("pg_dump", source, "-n", "later_dump", "--no-owner", "--restrict-key=k")
+        run("psql", source, "-c", "DROP SCHEMA later_dump CASCADE")
+        run("psql", target, "-v", "ON_ERROR_STOP=1", given=dump)
+        return dump
+
+    rows = ("-c", "BEGIN", "-c", "TABLE later_dump.parts", "-c", "SELECT later_dump.clear()", "-c", "ROLLBACK")
+    run("psql", oracle_18.dsn, "-c", DUMPED)
+    expected = run("psql", oracle_18.dsn, *rows)
+    original = move(oracle_18.dsn, boreal.dsn)
+    assert run("psql", boreal.dsn, *rows) == expected
+    move(boreal.dsn, oracle_18.dsn)
+    assert move(oracle_18.dsn, oracle_18.dsn) == original

@@ -24,6 +24,11 @@ REFUSED: dict[str, list[str]] = {
     "`GRANT`, `ALTER` and `COMMENT` on the constructor functions of a range type": [
         "CREATE TYPE page_r AS RANGE (subtype = int); GRANT ALL ON FUNCTION page_r(int, int) TO PUBLIC"
     ],
+    "The options `MEMORY` and `SERIALIZE` of `EXPLAIN`": [
+        "EXPLAIN (MEMORY) SELECT 1",
+        "EXPLAIN (ANALYZE, SERIALIZE text) SELECT 1",
+    ],
+    "Arrays of `%TYPE` and `%ROWTYPE` in PL/pgSQL": ["DO 'DECLARE r page_t%ROWTYPE[]; BEGIN END'"],
     "`EXPLAIN CREATE TABLE AS`": ["EXPLAIN CREATE TABLE page_n AS SELECT 1"],
     "`xmin` in the RETURNING clause of INSERT and UPDATE": ["INSERT INTO page_t DEFAULT VALUES RETURNING xmin"],
     "Indexes on whole rows": ["CREATE INDEX ON page_t ((page_t.*))"],

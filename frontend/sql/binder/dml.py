@@ -88,6 +88,8 @@ def bind_returning(
     If the target is a view, clients see the view's columns as the origin of the results.
     """
     bound: list[Target] = bind_targets(query, targets, "RETURNING")
+    if targets and not bound:
+        raise SqlError("42601", "RETURNING must have at least one column", position=targets[0].expression.position)
     if view is not None and written is not None:
         shown = [column.value() for column in written.item.columns]
         for target in bound:

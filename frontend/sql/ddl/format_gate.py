@@ -13,6 +13,7 @@ from collections.abc import Callable, Mapping
 
 from frontend.access.acl import MAINTAIN, named_roles
 from frontend.errors import SqlError
+from frontend.sql.ddl.newer_syntax import syntax_format
 from frontend.types.character_types import BUILTIN_LOCALES
 from frontend.types.collations import BUILTIN_PROVIDER_COLLATIONS
 from storage.catalog.catalog import Catalog
@@ -35,7 +36,7 @@ NEWER_DDL_FORMAT = 7
 
 def required_format(item: CatalogObject) -> int:
     """Return the oldest record format that has everything in a record, or 0 if release 0.2.0 can read it."""
-    return max(TRAITS[type(item)].record_format, NEWER_DDL_FORMAT if _has_newer_ddl(item) else 0)
+    return max(TRAITS[type(item)].record_format, syntax_format(item), NEWER_DDL_FORMAT if _has_newer_ddl(item) else 0)
 
 
 def _has_newer_ddl(item: CatalogObject) -> bool:

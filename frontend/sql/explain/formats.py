@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 from xml.etree import ElementTree
 
-from frontend.errors import SqlError
+from frontend.errors import SqlError, unsupported
 from frontend.sql.ddl.arguments.utility_options import boolean_option
 from frontend.transaction import dpu
 
@@ -34,6 +34,12 @@ class Options:
                     raise SqlError("22023", f'unrecognized value for EXPLAIN option "format": "{option.value}"')
             elif option.name in _BOOLEAN_OPTIONS:
                 chosen[option.name] = boolean_option(option.name, option.value)
+            elif option.name in (
+                "memory",
+                "serialize",
+            ):  # Tools write the options of PostgreSQL 17 even if they are off.
+                if str(option.value or "on").lower() not in ("off", "false", "0", "none"):
+                    raise unsupported(f"EXPLAIN option {option.name.upper()}", position=option.position)
             else:
                 raise SqlError("42601", f'unrecognized EXPLAIN option "{option.name}"')
         self.analyze = chosen.get("analyze", False)

@@ -16,7 +16,7 @@ from typing import Literal
 
 import msgspec
 
-from frontend.errors import SqlError
+from frontend.errors import SqlError, unsupported
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast import plpgsql as tree
 from frontend.sql.parser.ast.plpgsql import Namespace, Sql, Target, Variable
@@ -236,6 +236,8 @@ class _Parser(TokenStream):
                 variable.is_row_type = word == "rowtype"
                 variable.type_of = None if variable.is_row_type else self.namespace.find(names)
                 variable.type = ast.TypeName(names, percent_type=word == "type")
+                if self.type in ("[", "array"):
+                    raise unsupported(f"an array of %{word.upper()}", position=self.position)
                 return
             self.move(first)
         start, end = self.skip_to((";", *ends))

@@ -637,6 +637,8 @@ class Parser(ExpressionParser):
             self.expect("rows", "from", "(")
             while True:
                 call = ast.FunctionItemCall(self.function_without_window(), position=self.position)
+                if isinstance(call.call, ast.JsonTable):
+                    raise self.failure("JSON_TABLE is not allowed in ROWS FROM", call.call.position)
                 if self.accept("as"):
                     call.columns = self.enclosed_list(self.record_column)
                 result.calls.append(call)

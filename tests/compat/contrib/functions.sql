@@ -2,7 +2,9 @@
 SET search_path = functions, public;
 SELECT 1 <-> 5, 7::int2 <-> 2::int2, 1::int8 <-> -9, 1.5::float4 <-> 4::float4, '-Infinity'::float8 <-> 1, 4::oid <-> 9::oid;
 SELECT date '2020-01-01' <-> '2021-01-01', time '10:00' <-> '08:30', interval '1 day' <-> '1 mon 2 h', timestamp '2020-03-01' <-> '2020-01-01 10:00';
-SELECT timestamptz 'infinity' <-> '2020-01-01Z', 'word' <-> 'words';
+SELECT 'word' <-> 'words';
+-- diverges: the result is the interval infinity, as in PostgreSQL 17 and later
+SELECT timestamptz 'infinity' <-> '2020-01-01Z';
 SELECT 2147483647 <-> -1;
 SELECT -1 <-> 2147483647;
 SELECT 1e308::float8 <-> -1e308::float8;

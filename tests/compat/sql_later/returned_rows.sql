@@ -17,6 +17,11 @@ WITH changed AS (UPDATE stock SET amount = amount * 2 RETURNING new.amount - old
 CREATE TABLE blank (a int);
 INSERT INTO blank VALUES (NULL) RETURNING old::text, new::text;
 
+CREATE TABLE derived (doc jsonb, n int GENERATED ALWAYS AS (JSON_VALUE(doc, '$.n' RETURNING int)) VIRTUAL);
+INSERT INTO derived VALUES ('{"n": 1}') RETURNING old.n, new.n;
+UPDATE derived SET doc = '{"n": 2}' RETURNING old.n, new.n;
+MERGE INTO derived USING (SELECT) s ON false WHEN NOT MATCHED BY SOURCE THEN DELETE RETURNING n, old.n, new.n;
+
 -- MERGE
 CREATE TABLE delivery (id int, amount int);
 INSERT INTO delivery VALUES (1, 5), (2, 0), (7, 70), (8, NULL), (NULL, NULL);
