@@ -241,7 +241,8 @@ _PARSERS: dict[str, Parser] = {"bool": _boolean, "integer": _integer, "real": _r
 
 def _only_default(value: str, definition: Definition) -> str:
     """Parse one of PostgreSQL's parameters that supports only its default value. Raise 0A000 for any other."""
-    kind = _postgresql_settings()[definition.name.lower()]["vartype"]
+    facts = postgresql_setting_row(definition.name.lower())  # The `NEWER` parameters have no row.
+    kind = (facts or {"vartype": "bool" if definition.default == "on" else "string"})["vartype"]
     result = _PARSERS[kind](value, definition)
     if result.lower() == definition.default.lower():
         return definition.default
@@ -605,6 +606,22 @@ _ITERATIVE = "No effect: a search always continues until it has enough rows, and
 _BEYOND = "A search compares all rows if it has too few after this many"
 _STRONGER = "Every commit is durable before it is acknowledged, regardless of this setting."
 
+NEWER = (
+    Definition("enable_distinct_reordering", "on", _boolean, _PLANNER),
+    Definition("enable_group_by_reordering", "on", _boolean, _PLANNER),
+    Definition("enable_self_join_elimination", "on", _boolean, _PLANNER),
+    Definition("event_triggers", "on", _only_default, "Use ALTER EVENT TRIGGER to disable one.", values=("on",)),
+    Definition("extension_control_path", "$system", _only_default, "The node has its own.", values=("$system",)),
+    Definition("file_copy_method", "copy", _choice, "Databases are copied by row.", values=("copy", "clone")),
+    Definition("io_combine_limit", "128kB", _integer, "RocksDB schedules all reads of tables.", unit="8kB"),
+    Definition("log_lock_failures", "off", _boolean, "Boreal has no such log."),
+    Definition("md5_password_warnings", "on", _boolean, "Passwords are always SCRAM verifiers."),
+    Definition("track_cost_delay_timing", "off", _boolean, _NO_VACUUM),
+    Definition("vacuum_max_eager_freeze_failure_rate", "0.03", _real, _NO_VACUUM),
+    Definition("vacuum_truncate", "on", _boolean, _NO_VACUUM),
+)
+"""The session parameters of PostgreSQL 17 and 18, which a dump has if a role, database or function sets them."""
+
 _WITHOUT_EFFECT: tuple[Definition, ...] = (
     Definition(
         "boreal.cross_region_locks", "always", _choice, "READ COMMITTED always locks rows in all regions.",
@@ -668,6 +685,7 @@ _WITHOUT_EFFECT: tuple[Definition, ...] = (
     Definition("lc_monetary", "C", _choice, "These locales have the same formats.", values=_C_LOCALES),
     Definition("lc_numeric", "C", _choice, "These locales have the same formats.", values=_ENGLISH_LOCALES),
     Definition("lc_time", "C", _choice, "These locales have the same formats.", values=_ENGLISH_LOCALES),
+    *NEWER,
 )  # fmt: skip
 
 _FACTS = {

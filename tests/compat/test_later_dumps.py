@@ -167,6 +167,15 @@ def test_temporal_keys_hold_across_gateways() -> None:
         assert one.execute("SELECT twice FROM price WHERE net = 2").fetchall() == [(6,)]
 
 
+def test_the_planner_uses_restored_statistics(node: Server) -> None:
+    with node.connect() as connection:
+        connection.execute("CREATE TABLE skewed AS SELECT n FROM generate_series(1, 400) n")
+        connection.execute("""
+            SELECT pg_restore_attribute_stats('schemaname', 'public', 'relname', 'skewed', 'attname', 'n',
+                'inherited', false, 'most_common_vals', '{7}'::text, 'most_common_freqs', '{0.75}'::real[])""")
+        assert " rows=300 " in str(connection.execute("EXPLAIN SELECT * FROM skewed WHERE n = 7").fetchone())
+
+
 def tuple_data(*values: str | None) -> bytes:
     """Encode a row as pgoutput does."""
     fields = [b"n" if each is None else b"t" + len(each).to_bytes(4) + each.encode() for each in values]
@@ -206,6 +215,7 @@ def test_history_and_changes(node: Server) -> None:
         ("ALTER TYPE mood DROP VALUE 'sad'", "DROP VALUE"),
         ("ALTER TABLE ONLY t ALTER v SET EXPRESSION AS (a + 1)", "different expressions"),
         ("CREATE TABLE x (v int GENERATED ALWAYS AS (a + 1)) INHERITS (t)", "different expressions"),
+        ("SET event_triggers = off", "event_triggers"),
         ("ANALYZE ONLY t", "ANALYZE ONLY"),
         ("CREATE EVENT TRIGGER e ON login EXECUTE FUNCTION f()", "ON login"),
         ("CREATE PUBLICATION p WITH (publish_generated_columns = stored)", "publish_generated_columns"),

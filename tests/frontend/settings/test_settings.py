@@ -20,6 +20,7 @@ from frontend.errors import SqlError
 from frontend.settings.settings import (
     EFFECTIVE,
     HARMLESS,
+    NEWER,
     SESSION_CONTEXTS,
     Settings,
     definitions,
@@ -136,6 +137,7 @@ ODD_ZONES = (
     ),
 )  # fmt: skip
 DIFFERENT = {
+    **{definition.name: "PostgreSQL 16 has none; see tests/compat/sql_later" for definition in NEWER},
     "boreal.analytics": "PostgreSQL has none",
     "boreal.commit_failure_share": "PostgreSQL has none",
     "boreal.cross_region_locks": "PostgreSQL has none",

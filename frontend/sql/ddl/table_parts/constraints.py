@@ -64,14 +64,19 @@ def add_constraint(environment: DdlEnvironment, table_oid: int, node: ast.Constr
             raise _exists(table, same)
         text = expressions.bind_row_expression(environment, node.expression, table, "CHECK", None).text
         validated, enforced = _is_validated(node, fresh), node.enforced is not False
-        if enforced and not same.enforced and fresh:  # A child may enforce what its parent does not.
-            same = msgspec.structs.replace(same, enforced=True, validated=True)
+        is_tightened = enforced and not same.enforced  # A child may enforce what its parent does not.
+        if is_tightened and (table.children or table.partitions):
+            raise unsupported("enforcing an inherited check in a table that has children of its own")
+        if is_tightened:
+            same = msgspec.structs.replace(same, enforced=True, validated=validated)
         elif enforced != same.enforced:
             message = f'constraint "{same.name}" conflicts with NOT ENFORCED constraint on relation "{table.name}"'
             raise SqlError("42P17", message)
         added = msgspec.structs.replace(same, expression=text, no_inherit=node.no_inherit, validated=validated)
         merge_check(environment, table, same, added)
-        environment.draft.put(with_replaced(table, msgspec.structs.replace(same, is_local=True)))
+        environment.draft.put(table := with_replaced(table, msgspec.structs.replace(same, is_local=True)))
+        if is_tightened and validated and not fresh:
+            yield from table_rewrite.validate_check(environment, table, same)
         return
     match node.kind:
         case "primary key" | "unique" if node.has_period:

@@ -15,7 +15,7 @@ from frontend.errors import SqlError
 from frontend.sql.ddl import names
 from frontend.sql.ddl.environment import DdlEnvironment, Work
 from frontend.sql.ddl.stored.definitions import meaning_in
-from frontend.sql.ddl.table_parts import constraints, indexes, table_rewrite
+from frontend.sql.ddl.table_parts import constraints, indexes, not_null, table_rewrite
 from frontend.sql.ddl.table_parts.columns import DefinedColumn
 from frontend.transaction.transaction import make_readable
 from storage.catalog.catalog import Catalog
@@ -83,8 +83,11 @@ def require_columns_and_checks(catalog: Catalog, parent: Table, child: Table) ->
         require_same_generation(wanted, found, "42804")
     own = {each.name for each in child.constraints if each.kind == "c"}
     for check in [each for each in parent.constraints if each.kind == "c" and not each.no_inherit]:
-        if check.is_not_null and names.require_column(child, parent.columns[check.columns[0] - 1].name).not_null:
-            continue  # The child gets a copy of the check, which holds already.
+        if check.is_not_null and check.name not in own:
+            column_in_child = names.require_column(child, parent.columns[check.columns[0] - 1].name)
+            other = not_null.check_of(child, column_in_child)
+            if column_in_child.not_null or (other is not None and not other.no_inherit):
+                continue  # NOT NULL corresponds by column and not by name. The child gets a copy of the check.
         if check.name not in own:
             raise SqlError("42804", f'child table is missing constraint "{check.name}"')
         _equivalent_constraint(catalog, child, check)
@@ -355,6 +358,7 @@ def _equivalent_constraint(catalog: Catalog, child: Table, wanted: Constraint) -
                 parent=wanted.parent,
                 no_inherit=False,
                 is_detached_copy=wanted.is_detached_copy,
+                validated=found.validated and wanted.validated,  # A valid key can serve for one that is NOT VALID.
             )
             if not found.parent and same == wanted:
                 return found

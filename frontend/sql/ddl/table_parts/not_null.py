@@ -3,8 +3,8 @@
     NOT NULL a                           `Column.not_null`, with the name and comment next to it
     NOT NULL a NOT VALID, or NO INHERIT  a check with `Constraint.is_not_null`
 
-`Column.not_null` promises that no row of the table or its descendants has a NULL, and the planner relies on that. The
-other two forms promise less, and are validated and inherited exactly like checks. The system catalog shows them as
+`Column.not_null` promises that no row has a NULL, which the planner relies on, and children always inherit it. The
+other two forms are validated and inherited exactly like checks. The system catalog shows them as
 checks whose definition is NOT NULL, so that pg_dump writes them although it takes the server for PostgreSQL 16.
 """
 
