@@ -12,7 +12,7 @@ from __future__ import annotations
 from array import array
 from bisect import bisect_right
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from functools import partial
 
 from journal.adjudication.conflict_keys import CONFLICT_SUM, NONE, STRENGTH, TouchedKeys
@@ -36,16 +36,17 @@ class KeyHashes:
     """The keys that a transaction writes or locks in tables, with their strengths. Hot path: `add`."""
 
     def __init__(self, blocks: Iterable[bytes] = ()) -> None:
-        self._buckets: defaultdict[int, array[int]] = defaultdict(partial(array, "Q"))
+        self._added: defaultdict[int, array[int]] = defaultdict(partial(array, "Q"))  # by `add`, in no order
+        self._buckets: defaultdict[int, Sequence[int]] = defaultdict(tuple)  # by `add_block`, sorted
         for block in blocks:
             self.add_block(block)
 
     def __len__(self) -> int:
-        return sum(map(len, self._buckets.values()))
+        return sum(map(len, self._added.values())) + sum(map(len, self._buckets.values()))
 
     def add(self, writes: Iterable[Write]) -> None:
         """Add the checked keys among these writes. They can be searched only in a copy that is made from `blocks`."""
-        buckets, number_of = self._buckets, int.from_bytes
+        buckets, number_of = self._added, int.from_bytes
 
         # Keys of system relations are listed in full instead (`Fragment.relations`). The strength takes the low bits,
         # so the entries of one key sort by strength.
@@ -56,10 +57,10 @@ class KeyHashes:
                 buckets[hashed % _BUCKETS].append(hashed << 2 | strength - 1)
 
     def blocks(self, bytes_max: int) -> Iterator[bytes]:
-        """Remove all entries, and yield them in blocks for `add_block`."""
+        """Remove the entries that `add` has made, and yield them in blocks for `add_block`."""
         count = bytes_max // _ENTRY_BYTES
-        while self._buckets:
-            entries = array("Q", sorted(self._buckets.popitem()[1]))  # a block has entries of one bucket only
+        while self._added:
+            entries = array("Q", sorted(self._added.popitem()[1]))  # a block has entries of one bucket only
             for start in range(0, len(entries), count):
                 yield entries[start : start + count].tobytes()
 
@@ -67,7 +68,14 @@ class KeyHashes:
         """Add the next block. No content raises an exception, because a block comes from the log."""
         # The first entry names the bucket. A bucket's blocks arrive in order, so appending keeps it sorted.
         bucket = (int.from_bytes(block[:_ENTRY_BYTES], "little") >> 2) % _BUCKETS
-        self._buckets[bucket].frombytes(block[: len(block) - len(block) % _ENTRY_BYTES])
+        whole = block[: len(block) - len(block) % _ENTRY_BYTES]
+        if earlier := self._buckets[bucket]:
+            assert isinstance(earlier, memoryview)
+            whole = earlier.tobytes() + whole
+
+        # Most buckets have one block, which the caller keeps too, so a view of it takes no further memory.
+        if whole:
+            self._buckets[bucket] = memoryview(whole).cast("Q")
 
     def strength(self, key: bytes) -> int:
         """Return the strength of the strongest access to `key`, or NONE if it is not accessed."""

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from threading import Event
+from typing import Any
 
 import psycopg
 import pytest
@@ -30,17 +31,19 @@ FILL = f"insert into t select i, 0, 0 from generate_series(1, {ROWS}) i"
 
 @pytest.fixture(scope="module", params=["node", "gateways", "regions"])
 def layout(request: pytest.FixtureRequest) -> Iterator[list[Server]]:
-    window = str(WINDOW_SECONDS)
+    settings: dict[str, Any] = {"conflict_window_seconds": str(WINDOW_SECONDS)}
+    if "BACKFILL_ROWS" not in os.environ:  # Writes and locks spill, as they do at the full scale.
+        settings["transaction_memory_bytes"] = "100000"
     if request.param == "node":
-        node = Server(conflict_window_seconds=window)
+        node = Server(**settings)
         node.module = MODULE
         with node:
             yield [node, node]
     elif request.param == "gateways":
-        with gateway_region(module=MODULE, conflict_window_seconds=window) as nodes:
+        with gateway_region(module=MODULE, **settings) as nodes:
             yield nodes[1:]
     else:
-        with region(is_split=True, module=MODULE, conflict_window_seconds=window) as nodes:
+        with region(is_split=True, module=MODULE, **settings) as nodes:
             yield nodes[1:]
 
 

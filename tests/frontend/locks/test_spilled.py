@@ -181,6 +181,15 @@ def test_other_sessions_wait_for_exactly_the_rows_of_a_large_statement() -> None
             assert update.result().rowcount == ROWS * 3 // 4
             assert not _is_locked(third, "select from t where id = 2 for key share")
 
+            # A forked worker sees the spilled locks, and makes one stronger only after the others have released theirs.
+            in_worker = "length(repeat('x', 20000000)) > 1"
+            assert _is_locked(third, f"delete from t where id = 10 and {in_worker}")
+            other.execute("begin; select from t where id = 10 for key share")
+            delete = pool.submit(large.execute, f"delete from t where id = 10 and {in_worker}".encode())
+            _await_waiter(third)
+            other.execute("commit")
+            assert delete.result().rowcount == 1
+
             # ROLLBACK TO releases only the later locks, and wakes their waiters.
             large.execute("savepoint s; delete from t where id > 4")
             assert _is_locked(third, "insert into t values (-1, 9, 0)")
