@@ -189,6 +189,15 @@ def test_results_and_errors_are_those_of_postgresql(db: Connection, oracle: Orac
             assert first_row(db, "select count(*) from sys.jobs where job_type = 'TABLE_REWRITE'") == (count,), sql
 
 
+def test_set_expression_runs_as_a_job(db: Connection) -> None:
+    """PostgreSQL 16 lacks the statement, so the expected sum is computed."""
+    fill(db, TABLE)
+    db.execute("alter table t add g int generated always as (id)")
+    db.execute("alter table t alter g set expression as (id * 2)")
+    assert first_row(db, "select sum(g) from t") == (ROWS * (ROWS + 1),)
+    assert first_row(db, "select count(*) from sys.jobs where job_type = 'TABLE_REWRITE'") == (2,)
+
+
 def test_streams_get_no_rows_and_old_snapshots_keep_theirs(gateways: dict[str, Server], db: Connection) -> None:
     fill(db, f"{TABLE}; create publication p for all tables")
     db.execute(SLOT)
