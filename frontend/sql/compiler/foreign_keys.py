@@ -344,12 +344,7 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
         if new is not None:
             for constraint in links.own:
                 values = _take(new, constraint.columns)
-                if (
-                    old is not None
-                    and values == _take(old, constraint.columns)
-                    and (constraint.kind != "x" or _is_same(values, _take(old, constraint.columns)))
-                    and not (links.follows_moves and _take(new, links.key_columns) != _take(old, links.key_columns))
-                ):
+                if old is not None and _is_unaffected(links, constraint, values, old, new):
                     continue
                 check = PendingCheck(links.table, constraint, key, values, False)
                 if constraint.kind == "x":
@@ -364,6 +359,17 @@ def finish_statement(state: ExecutionState, queue: list[Work]) -> Yields:
                     _check_child_side(transaction, context, check, is_as_written)  # Hot path: no need to yield.
                 else:
                     parents.check(transaction, context, check)
+
+
+def _is_unaffected(
+    links: AffectedConstraints, constraint: Constraint, values: tuple[Any, ...], old: Row, new: Row
+) -> bool:
+    """Check whether an updated row, which now has `values` in a constraint's columns, needs no new check of it."""
+    return (
+        values == _take(old, constraint.columns)
+        and (constraint.kind != "x" or _is_same(values, _take(old, constraint.columns)))
+        and not (links.follows_moves and _take(new, links.key_columns) != _take(old, links.key_columns))
+    )
 
 
 def _spilled_work(state: ExecutionState, queue: SpilledQueue) -> Iterator[Work]:
