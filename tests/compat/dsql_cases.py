@@ -16,7 +16,10 @@ FIXTURE = (
     "CREATE VIEW v AS SELECT id FROM t",
     "CREATE SEQUENCE q CACHE 1",
     "CREATE DOMAIN d AS int",
-    "CREATE DOMAIN addresses AS inet",
+    "CREATE FUNCTION stamp() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NEW.g := NULL; RETURN NEW; END'",
+    "CREATE TRIGGER stamp BEFORE UPDATE ON bare FOR EACH ROW EXECUTE FUNCTION stamp()",
+    "CREATE PROCEDURE nothing() LANGUAGE sql AS ''",
+    "CREATE STATISTICS st ON id, n FROM t",
     "CREATE SCHEMA app",
     "CREATE ROLE r",
 )
@@ -45,6 +48,12 @@ def _parameter(name: str, *statements: str) -> list[Refused]:
 
 def _alter(name: str, *actions: str) -> list[Refused]:
     return _unsupported(f"unsupported ALTER TABLE {name} statement", *[f"ALTER TABLE {each}" for each in actions])
+
+
+def _plpgsql(feature: str, *bodies: str) -> list[Refused]:
+    starts = ("DO", "CREATE PROCEDURE p() LANGUAGE plpgsql AS")
+    statements = [f"{start} $${body}$$" for body in bodies for start in starts]
+    return _unsupported(f"unsupported PL/pgSQL feature: {feature}", *statements)
 
 
 def _columns(count: int, constraint: str = "") -> str:
@@ -98,34 +107,41 @@ REFUSED = [
     Refused("GRANT MAINTAIN ON t TO r", "42601", 'unrecognized privilege type "maintain"'),
     *_unsupported("CREATE TYPE not supported", "CREATE TYPE x AS ENUM ('a')"),
     *_unsupported("ALTER TYPE not supported", "ALTER TYPE x ADD VALUE 'b'", is_supported=False),
-    *_unsupported("DO with language plpgsql not supported", "DO $$ BEGIN END $$"),
-    *_unsupported("CREATE TRIGGER not supported", "CREATE TRIGGER x BEFORE INSERT ON t EXECUTE FUNCTION f()",
+    *_unsupported("DO with language sql not supported", "DO LANGUAGE sql 'SELECT 1'", is_supported=False),
+    *_unsupported("TRUNCATE triggers not supported", "CREATE TRIGGER x BEFORE TRUNCATE ON t EXECUTE FUNCTION stamp()"),
+    *_unsupported("CREATE FUNCTION with language c not supported", "CREATE FUNCTION f() RETURNS void LANGUAGE c AS 'f'",
                   is_supported=False),
-    *_unsupported("PROCEDURE is not supported", "CREATE PROCEDURE p() LANGUAGE sql AS ''"),
-    *_unsupported("CREATE FUNCTION with language plpgsql not supported",
-                  "CREATE FUNCTION f() RETURNS void LANGUAGE plpgsql AS 'BEGIN END'"),
+    *_plpgsql("EXCEPTION blocks", "BEGIN NULL; EXCEPTION WHEN others THEN NULL; END",
+              "BEGIN IF true THEN NULL; ELSE BEGIN NULL; EXCEPTION WHEN others THEN NULL; END; END IF; END"),
+    *_plpgsql("RAISE LOG/DEBUG", "BEGIN RAISE DEBUG 'x'; END", "BEGIN WHILE false LOOP RAISE LOG 'x'; END LOOP; END"),
+    *_plpgsql("explicit cursors", "DECLARE c refcursor; BEGIN OPEN c FOR SELECT 1; END",
+              "DECLARE c CURSOR FOR SELECT 1; BEGIN FOR r IN c LOOP NULL; END LOOP; END"),
+    *_statement("AlterFunction", "ALTER FUNCTION stamp() COST 5"),
+    Refused("ALTER STATISTICS st SET STATISTICS 101", "22023",
+            "statistics target 101 exceeds maximum allowed value of 100"),
     *_unsupported("DEALLOCATE with a name not supported", "DEALLOCATE p", is_supported=False),
     *_unsupported("unsupported VACUUM statement", "VACUUM t"),
     *_unsupported("unsupported ANALYZE statement", "ANALYZE", "ANALYZE t (n)"),
     *_unsupported("FREEZE not supported for COPY", "COPY t FROM STDIN (FREEZE)", is_supported=False),
+    *_unsupported("only STDIN and STDOUT are supported for COPY", "COPY t TO '/x'", is_supported=False),
     *_unsupported("unsupported object in DROP statement", "DROP TYPE IF EXISTS x", "DROP EXTENSION IF EXISTS x"),
     *_unsupported("CONCURRENTLY not supported for DROP INDEX", "DROP INDEX CONCURRENTLY IF EXISTS x"),
     *_unsupported("unsupported object in RENAME statement", "ALTER TYPE d RENAME TO e"),
     *_unsupported("unsupported object in statement", "COMMENT ON DATABASE postgres IS ''"),
     # Transactions and parameters
-    *_unsupported("unsupported transaction statement: SAVEPOINT", "SAVEPOINT s"),
-    *_unsupported("unsupported transaction statement: RELEASE", "RELEASE s", is_supported=False),
-    *_unsupported("unsupported transaction statement: ROLLBACK TO", "ROLLBACK TO s", is_supported=False),
     *_unsupported("unsupported transaction statement: PREPARE TRANSACTION", "PREPARE TRANSACTION 'x'",
                   is_supported=False),
-    *_unsupported("unsupported transaction statement: COMMIT AND CHAIN", "COMMIT AND CHAIN"),
+    *_unsupported("using AND CHAIN not supported", "COMMIT AND CHAIN"),
     *_unsupported("Unsupported isolation level: SERIALIZABLE", "BEGIN ISOLATION LEVEL SERIALIZABLE",
                   "SET SESSION CHARACTERISTICS AS TRANSACTION ISOLATION LEVEL SERIALIZABLE"),
     *_unsupported("Unsupported isolation level: READ COMMITTED", "START TRANSACTION ISOLATION LEVEL READ COMMITTED"),
     *_parameter("TRANSACTION", "SET TRANSACTION READ ONLY", "SET TRANSACTION ISOLATION LEVEL REPEATABLE READ"),
-    *_parameter("statement_timeout", "SET statement_timeout = 0", "RESET statement_timeout",
+    *_parameter("statement_timeout", "SET statement_timeout = 0",
                 "SELECT set_config('statement' || '_timeout', '0', false)", "ALTER ROLE r SET statement_timeout = 0"),
-    *_parameter("search_path", "ALTER ROLE r SET search_path = app"),
+    *[
+        Refused(sql, "42602", 'invalid configuration parameter name "dsql.no_such"')
+        for sql in ("SET dsql.no_such = on", "RESET dsql.no_such", "SELECT set_config('dsql.no_such', 'on', true)")
+    ],
     *_parameter("lock_timeout", "SET LOCAL lock_timeout = 0"),
     *_parameter("default_transaction_isolation", "SET default_transaction_isolation = 'read committed'"),
     *_parameter("app.tenant", "SET app.tenant = 1"),
@@ -139,7 +155,6 @@ REFUSED = [
     *_unsupported("function pg_advisory_xact_lock not supported", "SELECT pg_advisory_xact_lock(1)",
                   "CREATE VIEW x AS SELECT pg_catalog.pg_advisory_xact_lock(1)::text"),
     *_unsupported("function pg_try_advisory_lock not supported", "SELECT * FROM pg_try_advisory_lock(1)"),
-    *_unsupported("function lo_create not supported", "SELECT lo_create(0)"),
     *_unsupported("function pg_notify not supported", "SELECT pg_notify('c', '')"),
     Refused("CREATE TABLE x (id uuid DEFAULT uuidv7())", "42883", "function uuidv7 does not exist"),
     Refused("SELECT json_value('1', '$')", "42883", "function json_value does not exist"),
@@ -148,6 +163,7 @@ REFUSED = [
     Refused("DELETE FROM t RETURNING WITH (OLD AS o) o.s", "42601", 'syntax error at or near "WITH"'),
     Refused("DELETE FROM t RETURNING old.s", "42P01", 'missing FROM-clause entry for table "old"'),
     Refused("COPY t TO STDOUT (LOG_VERBOSITY silent)", "42601", 'option "log_verbosity" not recognized', False),
+    Refused("SELECT 'a' COLLATE ucs_basic", "42704", 'collation "ucs_basic" for encoding "UTF8" does not exist'),
     Refused("SELECT to_tsvector('english', 'a')", "42704", 'text search configuration "english" does not exist'),
     Refused("SELECT sys.wait_for_job(s) FROM t WHERE false", "42809", "sys.wait_for_job(text) is a procedure"),
     # Tables
@@ -162,20 +178,22 @@ REFUSED = [
         for name, rest in (("PARTITION BY", "RANGE (a)"), ("INHERITS", "(t)"), ("TABLESPACE", "x"))
     ],
     *_unsupported("COLLATE clause not supported", 'CREATE TABLE x (a text COLLATE "C")'),
+    *_unsupported("COLLATE clause not supported for CREATE DOMAIN", 'CREATE DOMAIN x AS text COLLATE "C"'),
+    *_unsupported("DEFERRABLE constraint not supported", "CREATE TABLE x (a int UNIQUE DEFERRABLE)",
+                  "CREATE TABLE x (a int, UNIQUE (a) INITIALLY DEFERRED)"),
     *_unsupported("EXCLUDE constraint not supported", "CREATE TABLE x (a int, EXCLUDE (a WITH =))", is_supported=False),
     Refused("CREATE TABLE x (a serial)", "42704", 'type "serial" does not exist'),
     Refused("ALTER TABLE bare ADD a bigserial", "42704", 'type "bigserial" does not exist'),
     *[
         Refused(f"CREATE TABLE x (a {name})", "0A000", f"datatype {name} not supported", is_supported)
         for is_supported, names in (
-            (True, ("text[]", "integer[]", "inet", "cidr", "macaddr", "int4range", "bit", "pg_lsn", "tsvector")),
+            (True, ("text[]", "integer[]", "inet[]", "int4range", "bit", "pg_lsn", "tsvector")),
             (True, ("money",)),
             (False, ("xml", "point")),
         )
         for name in names
     ],
-    *_unsupported("datatype inet not supported", "CREATE TABLE x (a addresses)", "ALTER TABLE bare ADD a addresses",
-                  "CREATE SCHEMA x CREATE TABLE y (a public.addresses)"),
+    *_unsupported("datatype money not supported", "CREATE DOMAIN x AS money"),
     Refused("CREATE TABLE x (a char(4097))", "54000", "Datatype limit greater than 4096 bytes not supported for char"),
     Refused("CREATE TABLE x (a varchar(65536))", "54000",
             "Datatype limit greater than 65535 bytes not supported for varchar"),
@@ -192,7 +210,7 @@ REFUSED = [
     *_alter("ENABLE ROW SECURITY", "t ENABLE ROW LEVEL SECURITY"),
     *_unsupported("dropping the primary key of a table is not supported", "ALTER TABLE child DROP id",
                   "ALTER TABLE child DROP CONSTRAINT child_pkey"),
-    *_unsupported("unsupported ALTER DOMAIN SET NOT NULL statement", "ALTER DOMAIN d SET NOT NULL"),
+    *_unsupported("SET NOT NULL clause not supported for ALTER DOMAIN", "ALTER DOMAIN d SET NOT NULL"),
     # Indexes
     *_unsupported(_SYNCHRONOUS, "CREATE INDEX x ON t (n)",
                   "CREATE SCHEMA x CREATE TABLE y (a int) CREATE INDEX ON y (a)"),
@@ -233,6 +251,14 @@ REFUSED = [
     *_unsupported("feature not supported on system entity", "GRANT USAGE ON SCHEMA public TO r"),
 ]  # fmt: skip
 
+WARNED = {
+    "SELECT lo_create(0)": "Aurora DSQL may not support the function lo_create",
+    "SELECT pg_cancel_backend(NULL)": "Aurora DSQL may not support the function pg_cancel_backend",
+    "CREATE TABLE x (a inet PRIMARY KEY)": "Aurora DSQL may not support the type inet in a key",
+    "ALTER ROLE r LOGIN": "Aurora DSQL may not support changing the role option LOGIN",
+}
+"""Statements about which no source says anything, with their warnings."""
+
 ACCEPTED = [
     "SELECT DISTINCT ON (n) n, rank() OVER (ORDER BY n), count(*) FILTER (WHERE n > 0) FROM t GROUP BY ROLLUP (n)",
     "WITH RECURSIVE w (a) AS (SELECT 1 UNION ALL SELECT a + 1 FROM w WHERE a < 3) SELECT * FROM w, LATERAL abs(a)",
@@ -260,7 +286,21 @@ ACCEPTED = [
     "SET SESSION AUTHORIZATION DEFAULT",
     "SET enable_hashjoin = off",
     "SET disable_sync_create_index = on",
+    "SET dsql.enable_batched_nestloop = off",
+    "RESET statement_timeout",
+    "SET statement_timeout TO DEFAULT",
     "RESET ALL",
+    "SAVEPOINT s; ROLLBACK TO s; RELEASE s",
+    "DO $$DECLARE c CURSOR FOR SELECT 1; r record; BEGIN FOR r IN SELECT 1 LOOP RAISE NOTICE 'x'; END LOOP; END$$",
+    "CREATE FUNCTION x() RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN 1; END'",
+    "CREATE PROCEDURE x() LANGUAGE plpgsql AS 'BEGIN COMMIT; END'",
+    "CALL nothing()",
+    "DROP PROCEDURE nothing",
+    "CREATE TRIGGER x AFTER INSERT ON t EXECUTE FUNCTION stamp()",
+    "DROP TRIGGER stamp ON bare",
+    "ALTER FUNCTION stamp() RENAME TO x",
+    "ALTER STATISTICS st SET STATISTICS 100",
+    "CREATE TABLE x (a inet, b cidr, c macaddr, d macaddr8)",
     "DEALLOCATE ALL",
     "CREATE TABLE x (a smallint, b bigint, c real, d double precision, e numeric(1000), f char(4096), g varchar(65535),"
     " h date, i time, j timestamp, k timestamptz, l boolean, m uuid, n d, o text STORAGE EXTERNAL DEFAULT '')",
@@ -275,6 +315,8 @@ ACCEPTED = [
     " WHERE n > 0",
     "CREATE INDEX ASYNC ON t ((j ->> 'a'))",
     "ALTER TABLE t ADD COLUMN a int",
+    "ALTER TABLE t ADD COLUMN a int NULL",
+    "CREATE INDEX ASYNC ON t USING btree_index (n)",
     "ALTER TABLE t DROP COLUMN s",
     "ALTER TABLE t ALTER n SET DEFAULT 1",
     "ALTER TABLE t ALTER n DROP DEFAULT",
@@ -300,6 +342,7 @@ ACCEPTED = [
     "COMMENT ON COLUMN t.n IS 'n'",
     "CREATE ROLE x WITH LOGIN",
     "ALTER ROLE r SET boreal.commit_failure_share = 0.5",
+    "ALTER USER admin SET search_path = public",
     "ALTER ROLE r RESET ALL",
     "GRANT USAGE ON SCHEMA app TO r",
     "GRANT SELECT ON ALL TABLES IN SCHEMA public TO r",

@@ -15,7 +15,7 @@ from frontend.session.state import strict
 from frontend.sql.dsql import rules, transaction
 
 OBJECTS_MAX = 40
-"""In place of the limits on tables, views and sequences. Creating 11,000 objects would take too long."""
+"""In place of the limits on schemas, tables, views and sequences. Creating 12,000 objects would take too long."""
 
 
 def _install() -> None:

@@ -25,7 +25,7 @@ from frontend.transaction.write_buffer import INSERT
 from storage.catalog.bootstrap import bootstrap_catalog
 from storage.catalog.objects import FIRST_USER_STORAGE_ID
 from storage.encoding.keys import prefix
-from tests.compat.dsql_cases import ACCEPTED, FIXTURE, REFUSED, Refused
+from tests.compat.dsql_cases import ACCEPTED, FIXTURE, REFUSED, WARNED, Refused
 from tests.compat.dsql_node import OBJECTS_MAX
 from tests.server import Server
 
@@ -157,23 +157,106 @@ def test_accepted_statement(strict: Connection, sql: str) -> None:
 def test_every_rule_on_statements_has_a_case() -> None:
     for rule in (*rules.SYNTAX_RULES, *rules.SCHEMA_RULES):
         pattern = re.escape(rule.message).replace(r"\{\}", ".+")
-        assert any(case.sqlstate == rule.sqlstate and re.fullmatch(pattern, case.message) for case in REFUSED), rule
+        messages = [case.message for case in REFUSED if case.sqlstate == rule.sqlstate]
+        assert any(re.fullmatch(pattern, each) for each in (WARNED.values() if rule.is_warning else messages)), rule
+
+
+@pytest.mark.parametrize("sql", WARNED)
+def test_unconfirmed_statement_warns_each_time(strict: Connection, sql: str) -> None:
+    warnings: list[tuple[str | None, ...]] = []
+    strict.add_notice_handler(lambda notice: warnings.append((notice.severity, notice.message_primary)))
+    for _ in range(3):
+        with rolled_back(strict):
+            strict.execute(sql)
+    assert warnings == [("WARNING", WARNED[sql])] * 3
 
 
 def test_a_refusal_aborts_the_transaction(strict: Connection) -> None:
     strict.execute("BEGIN")
-    with fails("0A000", "unsupported transaction statement: SAVEPOINT"):
-        strict.execute("SAVEPOINT s")
+    with fails("0A000", "unsupported statement: Listen"):
+        strict.execute("LISTEN c")
     with pytest.raises(psycopg.errors.InFailedSqlTransaction):
         strict.execute("TRUNCATE t")
     assert strict.execute("COMMIT").statusmessage == "ROLLBACK"
 
 
 def test_statements_of_functions_are_checked(strict: Connection) -> None:
-    strict.execute("CREATE FUNCTION hides() RETURNS void LANGUAGE sql AS 'DO $$ BEGIN END $$'")
-    with pytest.raises(psycopg.errors.FeatureNotSupported, match="DO with language plpgsql"):
+    strict.execute("CREATE FUNCTION hides() RETURNS void LANGUAGE sql AS $a$DO $$ BEGIN RAISE LOG ''; END $$$a$")
+    with fails("0A000", "unsupported PL/pgSQL feature: RAISE LOG/DEBUG"):
         strict.execute("SELECT hides()")
     strict.execute("DROP FUNCTION hides")
+
+
+@pytest.mark.parametrize(
+    ("body", "sqlstate", "message"),
+    [
+        ("TRUNCATE t", "0A000", "unsupported statement: Truncate"),
+        ("EXECUTE 'TRUNCATE t'", "0A000", "unsupported statement: Truncate"),
+        ("PERFORM pg_notify('c', '')", "0A000", "function pg_notify not supported"),
+        ("CREATE TABLE x (); CREATE TABLE y ()", "0A000", TWO_DDL),
+        ("CREATE TABLE x (); DELETE FROM t", "0A000", MIXED),
+        ("FOR i IN 0..3000 LOOP INSERT INTO t (id, n) VALUES (i, i); END LOOP", "54000", ROW_LIMIT),
+    ],
+)
+def test_statements_of_plpgsql_are_checked(strict: Connection, body: str, sqlstate: str, message: str) -> None:
+    with fails(sqlstate, message):
+        strict.execute(f"DO $$BEGIN {body}; END$$")
+
+
+def test_each_transaction_of_a_block_has_its_own_limits(strict: Connection) -> None:
+    with table(strict, "id int"):
+        insert = "INSERT INTO w SELECT generate_series(1, 3000)"
+        strict.execute(f"DO $$BEGIN {insert}; COMMIT; ALTER TABLE w ADD a int; COMMIT; {insert}; END$$")
+        assert one(strict, "SELECT count(*) FROM w") == 6000
+
+
+def test_the_rows_of_a_trigger_count(strict: Connection) -> None:
+    body = "BEGIN INSERT INTO t (id, n) VALUES (NEW.id, 0); RETURN NEW; END"
+    strict.execute(f"CREATE FUNCTION copies() RETURNS trigger LANGUAGE plpgsql AS '{body}'")
+    with table(strict, "id int"):
+        strict.execute("CREATE TRIGGER copies AFTER INSERT ON w FOR EACH ROW EXECUTE FUNCTION copies()")
+        with rolled_back(strict):
+            strict.execute("INSERT INTO w SELECT generate_series(1, 1500)")
+        with fails("54000", ROW_LIMIT):
+            strict.execute("INSERT INTO w SELECT generate_series(1, 1501)")
+    strict.execute("DROP FUNCTION copies")
+
+
+@pytest.mark.parametrize("first", ["", "SELECT count(*) FROM w"])
+@pytest.mark.parametrize(
+    "undone", ["INSERT INTO w SELECT repeat('x', 3000) FROM generate_series(1, 3000)", "DROP TABLE w"]
+)
+def test_rollback_to_a_savepoint_takes_back_what_counts(strict: Connection, first: str, undone: str) -> None:
+    insert = "INSERT INTO w SELECT repeat('x', 3000) FROM generate_series(1, 2999); INSERT INTO w VALUES (%s)"
+    with table(strict, "a text"):
+        strict.execute(f"BEGIN; {first}; SAVEPOINT s; {undone}; ROLLBACK TO s")
+        strict.execute(insert % "repeat('x', 5000)")
+        strict.execute("SAVEPOINT u")
+        with fails("54000", ROW_LIMIT):
+            strict.execute("INSERT INTO w VALUES ('')")
+        strict.execute("ROLLBACK TO u; COMMIT")
+        assert one(strict, "SELECT count(*) FROM w") == 3000
+
+
+@pytest.mark.parametrize("clause", ["SKIP LOCKED", "NOWAIT"])
+def test_two_transactions_lock_the_same_row(strict_node: Server, strict: Connection, clause: str) -> None:
+    with table(strict, "id int PRIMARY KEY"), connect(strict_node) as other:
+        strict.execute("INSERT INTO w VALUES (1), (2)")
+        for connection in (strict, other):
+            connection.execute("BEGIN")
+            assert one(connection, f"SELECT id FROM w ORDER BY id LIMIT 1 FOR UPDATE {clause}") == 1
+        other.execute("DELETE FROM w WHERE id = 1; COMMIT")
+        with fails("40001", OC000):
+            strict.execute("COMMIT")
+
+
+def test_index_definitions(strict: Connection) -> None:
+    with table(strict, "a text, id int PRIMARY KEY, dropped int, b int UNIQUE"):
+        strict.execute("ALTER TABLE w DROP dropped")
+        assert one(strict, "SELECT array_agg(indexdef ORDER BY indexname) FROM pg_indexes WHERE tablename = 'w'") == [
+            "CREATE UNIQUE INDEX w_b_key ON public.w USING btree_index (b)",
+            "CREATE UNIQUE INDEX w_pkey ON public.w USING btree_index (id) INCLUDE (a, b)",
+        ]
 
 
 def test_long_statements_are_checked(strict: Connection) -> None:
@@ -207,7 +290,7 @@ def test_versions_and_profile(strict: Connection, dsql: Connection) -> None:
     assert [one(strict, f"SHOW {name}") for name in names] == ["dsql-strict", "16.15", "160015", "repeatable read"]
     assert (one(strict, "SELECT version()"), strict.info.server_version) == ("PostgreSQL 16", 160015)
     types = "SELECT count(*), count(*) FILTER (WHERE supported_in_index) FROM sys.supported_datatypes()"
-    assert strict.execute(types).fetchall() == [(20, 15)]
+    assert strict.execute(types).fetchall() == [(24, 15)]
     dsql.execute("DISCARD ALL")
     assert (one(dsql, "SHOW boreal.profile"), one(dsql, "SHOW transaction_isolation")) == ("dsql", "repeatable read")
 
@@ -384,7 +467,7 @@ def test_size_limit(strict: Connection, dsql: Connection, columns: str, values: 
 @pytest.mark.parametrize(
     ("kind", "create", "existing", "maximum", "message"),
     [
-        ("SCHEMA", "", 1, 10, "more than 10 schemas not allowed"),
+        ("SCHEMA", "", 1, OBJECTS_MAX, "creating more than 1000 schemas is not allowed"),
         ("TABLE", "(a int)", 3, OBJECTS_MAX, "creating more than 1000 tables not allowed"),
         ("VIEW", "AS SELECT 1", 1, OBJECTS_MAX, "creating more than 5000 views not allowed"),
         ("SEQUENCE", "CACHE 1", 1, OBJECTS_MAX, "creating more than 5000 sequences not allowed"),
@@ -400,7 +483,7 @@ def test_object_count(strict: Connection, kind: str, create: str, existing: int,
 
 
 def test_the_real_object_counts_are_those_in_the_messages() -> None:
-    assert [rule.maximum for rule in rules.OBJECT_COUNTS] == [10, 1000, 5000, 5000]
+    assert [rule.maximum for rule in rules.OBJECT_COUNTS] == [1000, 1000, 5000, 5000]
 
 
 def test_transaction_age(strict_node: Server, strict: Connection) -> None:

@@ -71,9 +71,9 @@ def _published(data: Path) -> dict[str, str]:
     return {name: value for name, value in variables.items() if not name.startswith("PG")}
 
 
-def main(name: str, target: str) -> None:
-    """Check that the client fails with a wrong secret and without the local CA, and passes with both right."""
-    client = next(client for client in CLIENTS if client.name == name)
+@contextmanager
+def dsql_variables(target: str) -> Iterator[dict[str, str]]:
+    """Start `target` in the namespaces of `UNSHARE`, and yield the environment variables for a client."""
     interfaces = subprocess.check_output(["ip", "-oneline", "link", "show", "up"])
     assert not interfaces, f"run this inside `{shlex.join(UNSHARE)}`, so that it does not change this machine"
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
@@ -84,12 +84,20 @@ def main(name: str, target: str) -> None:
         hosts.write_text(f"127.0.0.1 localhost {'' if target == 'serve' else endpoint}\n")  # the hooks must suffice
         subprocess.run(["mount", "--bind", hosts, "/etc/hosts"], check=True)
         [key] = AccessKeys(data / "access-keys.json").all()
-        variables = {**_published(data), "CLUSTER_ENDPOINT": endpoint, "CALLER_ARN": key.principal, "TARGET": target}
+        yield {**_published(data), "CLUSTER_ENDPOINT": endpoint, "CALLER_ARN": key.principal, "TARGET": target}
 
+
+def main(name: str, target: str) -> None:
+    """Check that the client fails with a wrong secret and without the local CA, and passes with both right."""
+    client = next(client for client in CLIENTS if client.name == name)
+    with dsql_variables(target) as variables:
         public_cas = dict.fromkeys(
             ["SSL_CERT_FILE", "NODE_EXTRA_CA_CERTS", *variables.keys() & {"PGSSLROOTCERT"}], certifi.where()
         )
-        for wrong, error in (({SECRET_VARIABLE: key.secret[::-1]}, "access denied"), (public_cas, "certificate")):
+        for wrong, error in (
+            ({SECRET_VARIABLE: variables[SECRET_VARIABLE][::-1]}, "access denied"),
+            (public_cas, "certificate"),
+        ):
             outcome = run_program(client, variables | wrong)
             assert not outcome.right, outcome.output
             assert error in outcome.output, outcome.output

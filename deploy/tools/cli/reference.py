@@ -335,8 +335,9 @@ def dsql_rules_page() -> str:
     ]
     return f"""# The rules of dsql-strict
 
-The [profile `dsql-strict`](dsql.md) applies these rules, which describe Aurora DSQL in October 2026. A † marks a
-message that DSQL's documentation and published probes do not give, so match only its SQLSTATE.
+The [profile `dsql-strict`](dsql.md) applies these rules, which describe Aurora DSQL in December 2026. A † marks a
+message that DSQL's documentation and published probes do not give, so match only its SQLSTATE. A rule with the SQLSTATE
+`01000` is a warning: no source says what DSQL does, and the statement runs.
 
 ## Syntax
 

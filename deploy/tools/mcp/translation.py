@@ -86,23 +86,18 @@ class _Checker:
 
     def __init__(self, session: Session) -> None:
         self._session = session
-        self._has_savepoints = not session.is_strict
-        self._accepted: list[str] = []
         session.value("BEGIN")
 
     def check(self, texts: list[str], *, is_ddl: bool) -> None:
         """Raise StatementError unless the node accepts all of the statements."""
         session = self._session
-        if self._has_savepoints:
-            session.value("SAVEPOINT checked")
+        session.value("SAVEPOINT checked")
         try:
             for text in texts:
                 (session.run if is_ddl else session.prepare)(OWN_MARK + text)
         except StatementError:
-            for text in ["ROLLBACK TO checked"] if self._has_savepoints else ["ROLLBACK", "BEGIN", *self._accepted]:
-                session.value(text)
+            session.value("ROLLBACK TO checked")
             raise
-        self._accepted += texts if is_ddl else []
 
 
 def _split(sql: str, dialect: str) -> Iterator[str]:

@@ -44,6 +44,7 @@ from frontend.sql.parser.fingerprint import LIFTED_CHARACTERS_MAX, fingerprint, 
 from frontend.sql.parser.parameter_lists import ParameterLists, parse_lists
 from frontend.sql.parser.statements import Parsed, parse, parse_type
 from frontend.sql.plan.logical import ApplyTypmod, BoundStatement
+from frontend.sql.plan.nodes import replace
 from frontend.sql.plan.required_privileges import check_author, denial_message
 from frontend.sql.plan.snapshot_privileges import Snapshot, history_denial
 from frontend.sql.plan.walk import walk
@@ -420,8 +421,7 @@ class PlanService:
     ) -> PlannedStatement:
         if nesting is not None:
             variables = Variables((), {}, {}, relation=nesting.relation, transition_tables=nesting.transition_tables)
-        if self.profile.is_strict:
-            check_syntax(node)
+        has_warned = self.profile.is_strict and check_syntax(context, node)
         catalog, reads_history, statistics_version = context.definitions, context.reads_history, self.statistics.version
         with RecordingCatalog(catalog) as recording:
             recorded: Any = RecordingContext(context, recording)
@@ -438,6 +438,8 @@ class PlanService:
                 variables=variables,
                 principal=principal,
             )
+            if has_warned:  # A cached plan would warn only the first session that runs it.
+                bound = replace(bound, depends_on_bind_time=True)
             snapshot = None
             if principal.catalog is not recording and (reads_history or catalog.version != principal.catalog.version):
                 if reads_history and context.tries_changes and not context.is_rollback_only:

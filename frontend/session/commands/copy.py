@@ -106,7 +106,7 @@ def run(client: Client, node: ast.Copy) -> Generator[Signal, None, bytes]:
     if client.context.is_read_only_session and (node.from_ or node.filename is not None):
         raise read_only.refused(f"execute COPY {'FROM' if node.from_ else 'TO a file or program'}")
     if client.services.options.profile.is_strict:
-        check_syntax(node)
+        check_syntax(client.context, node)
     if node.filename is not None:
         what = "a program" if node.program else "a file"
         raise unsupported(

@@ -312,8 +312,8 @@ def _run_strictly(environment: DdlEnvironment, statement: ast.Statement) -> Step
     transaction.begin_ddl()
     checks.apply_numeric_default(statement)
     tag = yield from run_statement(environment, statement)
-    for _, error in checks.schema_refusals(environment.context.catalog, transaction.catalog_changes, before):
-        raise error
+    refusals = checks.schema_refusals(environment.context.catalog, transaction.catalog_changes, before)
+    checks.enforce(environment.context, (refusal for _, refusal in refusals))
     transaction.end_ddl(environment.context.catalog, is_trial=is_trial)
     return tag
 

@@ -110,7 +110,7 @@ def run(client: Client, node: ast.Statement, text: str, arguments: Arguments = N
         if isinstance(node, ast.DeclareCursor) and node.hold:
             raise restricted("create a cursor WITH HOLD")
     if client.services.options.profile.is_strict:
-        check_syntax(node)
+        check_syntax(client.context, node)
     if isinstance(node, ast.Fetch | ast.Notify | ast.Prepare):  # other statements that do work wait in `Runner.execute`
         yield from client.throttle.wait()
     result: CommandResult

@@ -777,7 +777,7 @@ class SessionRoutines:
         self.tick()  # A command may spend nearly all its time where the watchdog cannot preempt it.
         if isinstance(node, ast.Do):
             if client.services.options.profile.is_strict:
-                check_syntax(node)
+                check_syntax(client.context, node)
             self._do(node)
             return Result([], 0, None)
         if self._view is None and not isinstance(node, ast.Fetch | ast.CloseCursor):

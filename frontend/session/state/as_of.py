@@ -86,7 +86,7 @@ def begin(
             timestamp after `WAIT_SECONDS_MAX`; any error of `resolve_target` or `_snapshot`.
     """
     if context.services.options.profile.is_strict:
-        check_syntax(clause)
+        check_syntax(context, clause)
     if context.block.transaction is not None and context.block.modes.as_of is None:
         raise _has_snapshot()
     wanted = resolve_target(context, clause, parameters or {}, types or {})

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from frontend.session.state.transaction_modes import TransactionModes
     from frontend.settings.settings import Settings
     from frontend.sql.ddl.draft import DraftMark
+from frontend.sql.dsql.transaction import Progress, StrictTransaction
 
 INTERNAL_SAVEPOINT = " internal"
 """The name of the savepoints of compound statements and their exception handlers, which are released in order."""
@@ -33,6 +34,7 @@ class Savepoint(NamedTuple):
         snapshot: Its snapshot, which is not restored, or the newest one if it had none.
         participants: One mark per `Participant`.
         ranges: Key ranges that DDL had read. None under SERIALIZABLE, where all reads count until the transaction ends.
+        progress: Its use of DSQL's limits, under the profile `dsql-strict`.
     """
 
     name: str
@@ -47,6 +49,7 @@ class Savepoint(NamedTuple):
     snapshot: int
     participants: tuple[int, ...]
     ranges: tuple[tuple[bytes, bytes], ...] | None
+    progress: Progress | None
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -74,10 +77,13 @@ class Savepoints:
         deferred = self._constraints.modes, len(self._constraints.pending)
         ranges = tuple(transaction.reads.ranges) if transaction is not None and not self._modes.serializable else ()
         others = self._participants.mark(), None if self._modes.serializable else ranges
+        progress = transaction.progress() if type(transaction) is StrictTransaction else None
         block.is_used = True
         settings, read_only = self._settings.mark(), self._modes.read_only
         locks = lock_count, 0 if transaction is None else len(transaction.schema_checks or ())
-        self.stack.append(Savepoint(name, writes, settings, draft, read_only, *deferred, *locks, snapshot, *others))
+        self.stack.append(
+            Savepoint(name, writes, settings, draft, read_only, *deferred, *locks, snapshot, *others, progress)
+        )
 
     def release(self, name: str, *, ends_read_only: bool = True) -> int:
         """Release a savepoint and all later ones; return the number left. Raise 3B001 if it does not exist."""
@@ -124,6 +130,8 @@ class Savepoints:
                 transaction.reads.ranges[:] = savepoint.ranges
             if transaction.schema_checks:
                 transaction.schema_checks.roll_back(transaction, savepoint.table_lock_count)
+            if type(transaction) is StrictTransaction:
+                transaction.restore(savepoint.progress)
         self._constraints.modes = savepoint.constraints_deferred
         del self._constraints.pending[savepoint.deferred_count :]
         self._participants.roll_back(savepoint.participants)

@@ -6,10 +6,13 @@ from collections.abc import Iterable, Iterator
 from functools import cache
 
 from frontend.errors import SqlError
+from frontend.evaluation.context import Context
 from frontend.sql.dsql import rules
 from frontend.sql.parser import ast
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import CatalogObject
+
+_UNCONFIRMED = "No source says whether DSQL accepts this. Try it on a cluster of DSQL."
 
 
 def _nodes(tree: ast.Node) -> Iterator[ast.Node]:
@@ -30,7 +33,10 @@ def _syntax_rules(kind: type) -> list[rules.Rule]:
 
 
 def syntax_refusals(tree: ast.Node) -> Iterator[SqlError]:
-    """Yield an error for each node of the tree that DSQL refuses, including those of nested statements."""
+    """Yield an error for each node of the tree that DSQL refuses, including those of nested statements.
+
+    Its severity is WARNING if DSQL only may refuse the node.
+    """
     for node in _nodes(tree):
         kind: type = type(node)
         for rule in _syntax_rules(kind):
@@ -41,14 +47,28 @@ def syntax_refusals(tree: ast.Node) -> Iterator[SqlError]:
                 break
 
 
-def check_syntax(tree: ast.Node) -> None:
-    """Raise the first error of `syntax_refusals`, if there is one."""
-    for error in syntax_refusals(tree):
-        raise error
+def enforce(context: Context, refusals: Iterable[SqlError]) -> bool:
+    """Raise the first error among the refusals. Otherwise send their warnings, and return whether there are any."""
+    warnings = {}
+    for refusal in refusals:
+        if refusal.severity != "WARNING":
+            raise refusal
+        warnings[refusal.message] = refusal.sqlstate
+
+    for message, sqlstate in warnings.items():
+        context.notice(sqlstate, message, severity="WARNING", detail=_UNCONFIRMED)
+    return bool(warnings)
+
+
+def check_syntax(context: Context, tree: ast.Node) -> bool:
+    """Apply `enforce` to the tree's `syntax_refusals`."""
+    return enforce(context, syntax_refusals(tree))
 
 
 def check_parameter(name: str) -> None:
-    """Raise 0A000 unless DSQL lets a client set the parameter."""
+    """Raise 0A000 or 42602 unless DSQL lets a client set the parameter."""
+    if rules.is_reserved(name):
+        raise rules.RESERVED_PARAMETER.error(name)
     if not rules.is_settable(name):
         raise rules.PARAMETER.error(name)
 
@@ -79,6 +99,7 @@ def schema_refusals(
         for rule in rules.SCHEMA_RULES:
             if isinstance(item, rule.kind) and (found := rule.matches(change)):
                 yield item, rule.error(found)
+                break
     for rule in rules.OBJECT_COUNTS:
         new = _counted(rule, created)
         if new and len(_counted(rule, catalog.objects.values())) > rule.maximum:

@@ -5,8 +5,9 @@
     OBJECT_COUNTS   limit the objects of a database            likewise
     RUNTIME_RULES   limit transactions, values and sessions    checked by `transaction` and `session.state.strict`
 
-The rules describe DSQL in October 2026. Their sources are DSQL's user guide ("Cluster quotas and database limits"),
-AWS's dsql-lint and its grammar, and published probes of live clusters. Where they disagree, the probe counts.
+The rules describe DSQL in December 2026. Their sources are DSQL's user guide, AWS's samples, AWS's dsql-lint and its
+grammar, and published probes of live clusters. Where they disagree, the latest counts. Where none says what DSQL does,
+a rule only warns. tests/products/test_dsql_lint.py compares the rules with dsql-lint.
 
 docs/reference/dsql-rules.md is generated from this file, and tests/compat/test_dsql_strict.py needs a case for each
 rule.
@@ -21,13 +22,28 @@ from typing import Any, NamedTuple
 
 from frontend.builtin.newer_functions import LATER_FUNCTIONS
 from frontend.errors import SqlError
+from frontend.sql.binder.plpgsql_bodies import parsed_body
 from frontend.sql.binder.types import Types
 from frontend.sql.parser import ast
+from frontend.sql.parser.ast import plpgsql
+from frontend.sql.parser.commands.statistics import AlterStatistics
+from frontend.sql.parser.plpgsql import parse_body
 from frontend.types import oids
 from frontend.types.pg_type import type_oids_by_name
 from frontend.types.registry import format_type
 from storage.catalog.catalog import Catalog
-from storage.catalog.objects import CatalogObject, Column, ExtendedStatistics, Index, Schema, Sequence, Table, View
+from storage.catalog.objects import (
+    CatalogObject,
+    Column,
+    Domain,
+    ExtendedStatistics,
+    Index,
+    Routine,
+    Schema,
+    Sequence,
+    Table,
+    View,
+)
 
 MIB = 1 << 20
 
@@ -43,6 +59,7 @@ class Rule:
             `message`.
         maximum: The greatest amount that a limit allows, in the unit that `subject` names.
         is_verbatim: False if DSQL's message has not been published, so that `message` only follows its style.
+        is_warning: No source says whether DSQL refuses this, so the statement runs with a warning.
     """
 
     subject: str
@@ -52,13 +69,18 @@ class Rule:
     sqlstate: str = "0A000"
     maximum: int = 0
     is_verbatim: bool = True
+    is_warning: bool = False
 
     def error(self, value: object = "", *, detail: str | None = None) -> SqlError:
         """Return the rule's error, with `value` in the place of `{}`."""
-        return SqlError(self.sqlstate, self.message.format(value), detail=detail)
+        error = SqlError(self.sqlstate, self.message.format(value), detail=detail)
+        if self.is_warning:
+            error.severity = "WARNING"
+        return error
 
 
 _inferred = partial(Rule, is_verbatim=False)
+_unconfirmed = partial(Rule, sqlstate="01000", is_warning=True)
 
 
 # ── what DSQL accepts ──────────────────────────────────────────────────────────────────────────────────────────────
@@ -69,6 +91,7 @@ STATEMENTS = frozenset({
     "CreateSequence", "CreateDomain", "AlterTable", "AlterSequence", "AlterDomain", "Rename", "SetSchema", "SetOwner",
     "Drop", "Comment", "Vacuum", "CreateRole", "AlterRole", "AlterRoleSetting", "DropRole", "Grant", "GrantRole",
     "AlterDefaultPrivileges", "IamGrant", "CreateStatistics", "AlterStatistics", "CreateRoutine", "AlterRoutine",
+    "Do", "CreateTrigger",
 })  # fmt: skip
 """The classes of the statements that DSQL runs in some form. A statement that Boreal gains is refused until listed."""
 
@@ -80,7 +103,7 @@ TABLE_ACTIONS = frozenset({
 
 OBJECT_KINDS = frozenset({
     "table", "column", "constraint", "index", "view", "sequence", "schema", "domain", "role", "function", "routine",
-    "statistics",
+    "statistics", "procedure", "trigger",
 })  # fmt: skip
 """The kinds of objects that can be dropped, renamed, moved, commented on or granted."""
 
@@ -88,16 +111,17 @@ KEY_TYPES = (
     "int2", "int4", "int8", "float4", "float8", "numeric", "bpchar", "varchar", "text", "date", "time", "timestamp",
     "timestamptz", "bool", "uuid",
 )  # fmt: skip
-COLUMN_TYPES = (*KEY_TYPES, "timetz", "interval", "bytea", "json", "jsonb")
+_NETWORK_TYPES = ("inet", "cidr", "macaddr", "macaddr8")
+COLUMN_TYPES = (*KEY_TYPES, *_NETWORK_TYPES, "timetz", "interval", "bytea", "json", "jsonb")
 
 NUMERIC_DEFAULT = (18, 6)
 """The precision and scale of a column that is declared as `numeric` without them."""
 
 PARAMETERS = (
     "application_name", "client_encoding", "datestyle", "extra_float_digits", "intervalstyle", "timezone",
-    "search_path", "role", "disable_sync_create_index",
+    "search_path", "role", "disable_sync_create_index", "dsql.enable_batched_nestloop",
 )  # fmt: skip
-PARAMETER_PREFIXES = ("enable_", "dsql.", "boreal.")
+PARAMETER_PREFIXES = ("enable_", "boreal.")
 """With `PARAMETERS`, what a client may set. DSQL has no `boreal.` parameters, but tests need them."""
 
 ROLE_OPTIONS = frozenset({"login", "inherit", "in role", "role", "admin"})
@@ -123,9 +147,12 @@ _ACTION_NAMES = {
 }
 _SERIAL_TYPES = ("serial", "bigserial", "smallserial", "serial2", "serial4", "serial8")
 _FUNCTIONS = (
-    "pg_advisory_", "pg_try_advisory_", "pg_notify", "pg_listening_channels", "pg_notification_", "pg_cancel_backend",
-    "pg_terminate_backend", "pg_export_snapshot", "pg_logical_", "pg_create_logical_", "pg_drop_replication_",
-    "pg_replication_slot_", "lo_creat", "lo_from_bytea", "lo_get", "lo_open", "lo_put", "lo_unlink",
+    "pg_advisory_", "pg_try_advisory_", "pg_notify", "pg_listening_channels", "pg_notification_", "pg_logical_",
+    "pg_create_logical_", "pg_drop_replication_", "pg_replication_slot_",
+)  # fmt: skip
+_UNCONFIRMED_FUNCTIONS = (
+    "pg_cancel_backend", "pg_terminate_backend", "pg_export_snapshot", "lo_creat", "lo_from_bytea", "lo_get", "lo_open",
+    "lo_put", "lo_unlink",
 )  # fmt: skip
 _TEXT_SEARCH = ("to_tsvector", "to_tsquery", "plainto_tsquery", "phraseto_tsquery", "websearch_to_tsquery")
 _OVERLOADED = (
@@ -145,6 +172,11 @@ def is_settable(name: str) -> bool:
     return name.lower() in PARAMETERS or name.lower().startswith(PARAMETER_PREFIXES)
 
 
+def is_reserved(name: str) -> bool:
+    """Check whether the name has the prefix of DSQL's own parameters, but is none of them."""
+    return name.lower().startswith("dsql.") and not is_settable(name)
+
+
 def _statement_name(node: ast.Statement) -> str | None:
     name = type(node.query if isinstance(node, ast.AsOfQuery) else node).__name__
     if isinstance(node, ast.UnsupportedStatement):
@@ -154,20 +186,41 @@ def _statement_name(node: ast.Statement) -> str | None:
 
 def _language(node: ast.CreateRoutine) -> str | None:
     named = [str(option.value).lower() for option in node.clauses.options if option.name == "language"]
-    return next((name for name in named if name != "sql"), None)
+    return next((name for name in named if name not in ("sql", "plpgsql")), None)
 
 
-def _transaction_statement(node: ast.Transaction) -> str | None:
-    if node.chain:
-        return f"{node.kind.upper()} AND CHAIN"
-    return None if node.kind in ("begin", "start", "commit", "rollback") else node.kind.upper()
+def _plpgsql_features(statements: list[plpgsql.Statement]) -> Iterator[str]:
+    """Yield DSQL's name for each use of a feature that its PL/pgSQL lacks."""
+    for statement in statements:
+        if isinstance(statement, plpgsql.Block) and statement.handlers:
+            yield "EXCEPTION blocks"
+        elif isinstance(statement, plpgsql.Raise) and statement.severity.upper() in ("LOG", "DEBUG"):
+            yield "RAISE LOG/DEBUG"
+        elif isinstance(getattr(statement, "source", statement), plpgsql.Open) or isinstance(
+            statement, plpgsql.Open | plpgsql.Fetch | plpgsql.Close
+        ):
+            yield "explicit cursors"
+
+        if isinstance(statement, plpgsql.Labeled):
+            yield from _plpgsql_features(statement.body)
+        elif isinstance(statement, plpgsql.Choice):
+            for body in [*[body for _, body in statement.branches], statement.otherwise or []]:
+                yield from _plpgsql_features(body)
 
 
-def _parameter(node: ast.Set | ast.Reset) -> str | None:
-    is_reset = isinstance(node, ast.Reset) or node.values is None
-    if node.name is None or is_settable(node.name) or (is_reset and node.name == "session_authorization"):
-        return None
-    return node.name
+def _plpgsql_feature(parse: Callable[[], plpgsql.Body]) -> str | None:
+    try:
+        return next(_plpgsql_features([parse().block]), None)
+    except SqlError:
+        return None  # Running the body reports its syntax error.
+
+
+def _feature_of_block(node: ast.Do) -> str | None:
+    return _plpgsql_feature(partial(parse_body, node.body or "", plpgsql.Signature("inline_code_block")))
+
+
+def _parameter(node: ast.Set) -> str | None:
+    return None if node.values is None or is_settable(node.name) else node.name  # Any parameter can be reset.
 
 
 def _builtin_name(node: ast.TypeName | None) -> str:
@@ -237,6 +290,7 @@ def _table_clause(node: ast.CreateTable) -> str | None:
 
 
 def _index_clause(node: ast.CreateIndex) -> str | None:
+    # The parser takes USING btree_index for no USING.
     clauses = {"CONCURRENTLY": node.concurrently, "USING": node.method, "WITH": node.options}
     return next((name for name, written in (clauses | {"TABLESPACE": node.tablespace}).items() if written), None)
 
@@ -293,20 +347,32 @@ def _selects_procedure(node: ast.Target) -> bool:
 
 
 PARAMETER = Rule(
-    "Setting any other parameter than those listed below, also with `set_config` or when connecting",
-    'setting configuration parameter "{}" not supported', (ast.Set, ast.Reset), _parameter,
+    "Setting any other parameter than those listed below, also with `set_config`, `ALTER ROLE` or when connecting",
+    'setting configuration parameter "{}" not supported', ast.Set, _parameter,
 )  # fmt: skip
+RESERVED_PARAMETER = Rule(
+    "Any other parameter with the prefix `dsql.`", 'invalid configuration parameter name "{}"', (ast.Set, ast.Reset),
+    lambda node: node.name and is_reserved(node.name) and node.name, "42602",
+)  # fmt: skip
+_PLPGSQL_SUBJECT = "`EXCEPTION` blocks, explicit cursors, `RAISE LOG` and `RAISE DEBUG` in "
+_PLPGSQL_MESSAGE = "unsupported PL/pgSQL feature: {}"
 
 SYNTAX_RULES = (
     # Statements
     Rule("`MERGE`", "unsupported statement type: MERGE", ast.Merge),
     Rule("`CREATE TYPE … AS ENUM`", "CREATE TYPE not supported", ast.CreateEnum),
     Rule("`ALTER TYPE` of an enum", "ALTER TYPE not supported", ast.AlterEnum),
-    Rule("`DO`", "DO with language {} not supported", ast.Do, lambda node: node.language or "plpgsql"),
-    Rule("`CREATE TRIGGER`", "CREATE TRIGGER not supported", ast.CreateTrigger),
-    Rule("`CREATE PROCEDURE`", "PROCEDURE is not supported", ast.CreateRoutine, lambda node: node.kind == "procedure"),
-    Rule("`CREATE FUNCTION` in a language other than SQL", "CREATE FUNCTION with language {} not supported",
+    Rule("`DO` in a language other than PL/pgSQL", "DO with language {} not supported", ast.Do,
+         lambda node: (node.language or "plpgsql").lower() != "plpgsql" and node.language),
+    Rule(_PLPGSQL_SUBJECT + "`DO`", _PLPGSQL_MESSAGE, ast.Do, _feature_of_block),
+    Rule("Triggers on `TRUNCATE`", "TRUNCATE triggers not supported", ast.CreateTrigger,
+         lambda node: "TRUNCATE" in node.operations),
+    Rule("Routines in a language other than SQL or PL/pgSQL", "CREATE FUNCTION with language {} not supported",
          ast.CreateRoutine, _language),
+    _inferred("Changing the properties of a function, such as `IMMUTABLE` or `SET`",
+              "unsupported statement: AlterFunction", ast.AlterRoutine, lambda node: node.clauses),
+    Rule("Statistics targets above 100", "statistics target {} exceeds maximum allowed value of 100",
+         AlterStatistics, lambda node: node.target > 100 and node.target, "22023"),
     Rule("Any statement that is not listed below, such as `TRUNCATE`, `LISTEN`, `DECLARE` or `CREATE EXTENSION`",
          "unsupported statement: {}", ast.Statement, _statement_name),
     _inferred("`DEALLOCATE` of a single statement", "DEALLOCATE with a name not supported", ast.Deallocate,
@@ -316,8 +382,10 @@ SYNTAX_RULES = (
               lambda node: node.options or len(node.targets) != 1 or node.targets[0].columns),
     _inferred("`COPY … (FREEZE)`", "FREEZE not supported for COPY", ast.Copy,
               lambda node: any(option.name == "freeze" for option in node.options)),
+    _inferred("`COPY` with a file or program", "only STDIN and STDOUT are supported for COPY", ast.Copy,
+              lambda node: node.filename is not None),
     Rule("`DROP` of a type, an extension or another kind of object that DSQL lacks",
-         "unsupported object in DROP statement", ast.Drop, lambda node: node.kind not in (*OBJECT_KINDS, "trigger")),
+         "unsupported object in DROP statement", ast.Drop, lambda node: node.kind not in OBJECT_KINDS),
     _inferred("`DROP INDEX CONCURRENTLY`", "CONCURRENTLY not supported for DROP INDEX", ast.Drop,
               lambda node: node.concurrently),
     Rule("`RENAME` of such an object", "unsupported object in RENAME statement", ast.Rename,
@@ -325,16 +393,15 @@ SYNTAX_RULES = (
     _inferred("`COMMENT`, `OWNER TO` or `SET SCHEMA` for such an object", "unsupported object in statement",
               (ast.Comment, ast.SetOwner, ast.SetSchema), lambda node: node.kind not in OBJECT_KINDS),
     # Transactions and parameters
-    Rule("Savepoints, prepared transactions and `AND CHAIN`", "unsupported transaction statement: {}", ast.Transaction,
-         _transaction_statement),
+    Rule("Prepared transactions", "unsupported transaction statement: {}", ast.Transaction,
+         lambda node: "prepare" in node.kind and node.kind.upper()),
+    Rule("`AND CHAIN`", "using AND CHAIN not supported", ast.Transaction, lambda node: node.chain),
     Rule("`SET TRANSACTION`", 'setting configuration parameter "TRANSACTION" not supported', ast.SetTransaction,
          lambda node: not node.session),
     Rule("Any isolation level but `REPEATABLE READ`", "Unsupported isolation level: {}", ast.TransactionModes,
          lambda node: node.isolation not in (None, "repeatable read") and node.isolation.upper()),
+    RESERVED_PARAMETER,
     PARAMETER,
-    _inferred("`ALTER ROLE … SET`, except for `boreal.` parameters", PARAMETER.message, ast.AlterRoleSetting,
-              lambda node: isinstance(node.setting, ast.Set) and not node.setting.name.startswith("boreal.")
-              and node.setting.name),
     Rule("`SHOW lc_collate` and `SHOW lc_ctype`", 'unrecognized configuration parameter "{}"', ast.Show,
          lambda node: node.name in ("lc_collate", "lc_ctype") and node.name, "42704"),
     # Queries
@@ -342,9 +409,11 @@ SYNTAX_RULES = (
     Rule("`FOR SHARE` and `FOR NO KEY UPDATE`", "locking clauses other than FOR UPDATE/FOR KEY SHARE are not supported",
          ast.Locking, lambda node: node.strength not in ("update", "key share")),
     Rule("`TABLESAMPLE`", "TABLESAMPLE clause not supported", ast.TableSample),
-    Rule("Functions for advisory locks, notifications, signals, exported snapshots, large objects and logical decoding",
-         "function {} not supported", ast.FunctionCall,
-         lambda node: _builtin_function(node).startswith(_FUNCTIONS) and node.names[-1]),
+    Rule("Functions for advisory locks, notifications and logical decoding", "function {} not supported",
+         ast.FunctionCall, lambda node: _builtin_function(node).startswith(_FUNCTIONS) and node.names[-1]),
+    _unconfirmed("Functions for signals, exported snapshots and large objects",
+                 "Aurora DSQL may not support the function {}", ast.FunctionCall,
+                 lambda node: _builtin_function(node).startswith(_UNCONFIRMED_FUNCTIONS) and node.names[-1]),
     _inferred("Functions from releases after PostgreSQL 16, such as `uuidv7`", "function {} does not exist",
               ast.FunctionCall, _newer_function, "42883"),
     _inferred("The SQL/JSON functions of PostgreSQL 17 and `JSON_TABLE`", 'syntax error at or near "{}"',
@@ -355,6 +424,8 @@ SYNTAX_RULES = (
     _inferred("`ON_ERROR`, `REJECT_LIMIT` and `LOG_VERBOSITY` of `COPY`", 'option "{}" not recognized', ast.Copy,
               lambda node: next((each.name for each in node.options if each.name in _NEWER_COPY_OPTIONS), None),
               "42601"),
+    _inferred("Collations other than `C`, `POSIX` and `default`", 'collation "{}" for encoding "UTF8" does not exist',
+              ast.Collate, lambda node: node.names[-1] not in ("C", "POSIX", "default") and node.names[-1], "42704"),
     Rule("Text search in a language", 'text search configuration "{}" does not exist', ast.FunctionCall,
          _text_search_configuration, "42704"),
     _inferred("`SELECT sys.wait_for_job(…)` instead of `CALL`", "sys.wait_for_job(text) is a procedure", ast.Target,
@@ -371,8 +442,12 @@ SYNTAX_RULES = (
               lambda node: node.persistence != "permanent" or node.relation.schema == "pg_temp"),
     Rule("Partitions, inheritance, typed tables, access methods, storage parameters and tablespaces",
          "{} clause not supported for CREATE TABLE", ast.CreateTable, _table_clause),
-    _inferred("`COLLATE` on a column, domain or index key", "COLLATE clause not supported",
-              (ast.ColumnDefinition, ast.CreateDomain, ast.IndexElement), lambda node: node.collation),
+    Rule("`COLLATE` on a column or index key", "COLLATE clause not supported",
+         (ast.ColumnDefinition, ast.IndexElement), lambda node: node.collation),
+    Rule("`COLLATE` on a domain", "COLLATE clause not supported for CREATE DOMAIN", ast.CreateDomain,
+         lambda node: node.collation),
+    Rule("Deferrable constraints other than foreign keys", "DEFERRABLE constraint not supported", ast.Constraint,
+         lambda node: node.kind in ("primary key", "unique") and (node.deferrable or node.initially_deferred)),
     _inferred("Virtual generated columns, `ENFORCED`, temporal keys, and PostgreSQL 18's forms of `NOT NULL`",
               'syntax error at or near "{}"', ast.Constraint, _newer_constraint, "42601"),
     _inferred("The `MAINTAIN` privilege", 'unrecognized privilege type "maintain"', ast.Privilege,
@@ -388,17 +463,16 @@ SYNTAX_RULES = (
     Rule("`varchar(n)` above 65,535", "Datatype limit greater than 65535 bytes not supported for varchar",
          ast.ColumnDefinition, _is_longer("varchar", 65535), "54000"),
     Rule("`ADD COLUMN` with a default or a constraint", "ALTER TABLE ADD COLUMN with constraint not supported",
-         ast.AlterTableAction, lambda node: node.column and node.column.constraints),
+         ast.AlterTableAction,
+         lambda node: node.column and any(each.kind != "null" for each in node.column.constraints)),
     Rule("`SET NOT NULL`, `SET DATA TYPE`, row security and other actions that are not listed below; `ADD CONSTRAINT` "
          "without `NOT VALID` or `UNIQUE USING INDEX`; `VALIDATE CONSTRAINT` without `ASYNC`",
          "unsupported ALTER TABLE {} statement", ast.AlterTable, _table_action),
-    _inferred("`ALTER DOMAIN` that must check existing values", "unsupported ALTER DOMAIN {} statement",
-              ast.AlterDomain,
-              lambda node: node.action in ("set not null", "add constraint", "validate constraint")
-              and node.action.upper()),
+    Rule("`ALTER DOMAIN` that must check existing values", "{} clause not supported for ALTER DOMAIN", ast.AlterDomain,
+         lambda node: node.action in ("set not null", "add constraint", "validate constraint") and node.action.upper()),
     # Indexes
-    Rule("`CONCURRENTLY`, `USING`, `WITH` and `TABLESPACE` in `CREATE INDEX`", "{} not supported for CREATE INDEX",
-         ast.CreateIndex, _index_clause),
+    Rule("`CONCURRENTLY`, `WITH`, `TABLESPACE` and any `USING` but `btree_index` in `CREATE INDEX`",
+         "{} not supported for CREATE INDEX", ast.CreateIndex, _index_clause),
     Rule("`CREATE INDEX` without `ASYNC`", "unsupported mode. please use CREATE INDEX ASYNC.", ast.CreateIndex,
          lambda node: not node.asynchronous),
     Rule("`ASC` and `DESC` on an index key", "specifying sort order not supported for index keys", ast.IndexElement,
@@ -418,6 +492,9 @@ SYNTAX_RULES = (
     _inferred("Passwords, `SUPERUSER` and other role options but `LOGIN`, `INHERIT` and memberships",
               "role option {} not supported", (ast.CreateRole, ast.AlterRole),
               lambda node: next((each.name.upper() for each in node.options if each.name not in ROLE_OPTIONS), None)),
+    _unconfirmed("`LOGIN` and `INHERIT` in `ALTER ROLE`", "Aurora DSQL may not support changing the role option {}",
+                 ast.AlterRole,
+                 lambda node: next((one.name.upper() for one in node.options if one.name in ("login", "inherit")), "")),
     Rule("`GRANT` and `REVOKE` on a database or another kind of object that DSQL lacks",
          "unsupported object type in GRANT", ast.Grant, lambda node: node.object_kind not in OBJECT_KINDS),
     Rule("`GRANT` and `REVOKE` on the schemas `public` and `sys`", "feature not supported on system entity", ast.Grant,
@@ -467,8 +544,18 @@ def _new_key(change: Change) -> Iterator[tuple[int, int]]:
         yield types.base(typed.type, typed.typmod)
 
 
-def _new_key_type(change: Change) -> str | None:
-    return next(filter(None, (_type_outside(KEY_TYPES, change.catalog, oid) for oid, _ in _new_key(change))), None)
+def _new_key_type(names: tuple[str, ...], change: Change) -> str | None:
+    return next(filter(None, (_type_outside(names, change.catalog, oid) for oid, _ in _new_key(change))), None)
+
+
+def _new_domain_type(change: Change) -> str | None:
+    return None if change.before else _type_outside(COLUMN_TYPES, change.catalog, change.after.type)
+
+
+def _feature_of_routine(change: Change) -> str | None:
+    routine = change.after
+    is_new = routine.body != getattr(change.before, "body", None)
+    return _plpgsql_feature(partial(parsed_body, routine)) if is_new and routine.language == "plpgsql" else None
 
 
 def _declared_key_bytes(change: Change) -> int:
@@ -487,6 +574,8 @@ def _drops_primary_key(change: Change) -> bool:
 SCHEMA_RULES = (
     Rule("Columns of an enum, composite, range or extension type, or of a domain over a refused type",
          "datatype {} not supported", Table, _new_column_type),
+    Rule("Domains over a refused type", "datatype {} not supported", Domain, _new_domain_type),
+    Rule(_PLPGSQL_SUBJECT + "a routine", _PLPGSQL_MESSAGE, Routine, _feature_of_routine),
     Rule("Adding an identity to a column of any type but `bigint`", _IDENTITY_TYPE, Table, _new_identity_type),
     Rule("More than 256 columns in a table (DSQL accepts one more than it says)", "tables can have at most 255 columns",
          Table, lambda change: _new_columns(change) and sum(not each.dropped for each in change.after.columns) > 256,
@@ -496,20 +585,22 @@ SCHEMA_RULES = (
     Rule("More than 24 indexes on a table, including the primary key", "more than 24 indexes per table are not allowed",
          Table, lambda change: len(change.after.indexes) > max(24, len(getattr(change.before, "indexes", ()))),
          "54000"),
-    _inferred("More than 5 statistics objects on a table", "more than 5 extended statistics per table are not allowed",
-              ExtendedStatistics, _too_many_statistics, "54000"),
+    Rule("More than 5 statistics objects on a table", "more than 5 extended statistics per table are not allowed",
+         ExtendedStatistics, _too_many_statistics, "54000"),
     Rule("More than 8 columns in a key", "more than 8 column keys in an index are not supported", Index,
          lambda change: len([*_new_key(change)]) > 8, "54011"),
     Rule("Keys on `bytea`, `json`, `jsonb`, `interval` or `timetz`", "datatype {} is not supported in a key", Index,
-         _new_key_type),
+         partial(_new_key_type, (*KEY_TYPES, *_NETWORK_TYPES))),
+    _unconfirmed("Keys on network addresses", "Aurora DSQL may not support the type {} in a key", Index,
+                 partial(_new_key_type, KEY_TYPES)),
     Rule("Keys whose `char(n)` and `varchar(n)` columns add up to more than 2,000",
          "key size greater than 2000 bytes not supported", Index, lambda change: _declared_key_bytes(change) > 2000,
          "54000"),
 )  # fmt: skip
 
 OBJECT_COUNTS = (
-    Rule("Schemas, not counting `public`", "more than 10 schemas not allowed", Schema,
-         lambda schema: schema.name != "public", "54000", 10),
+    Rule("Schemas, not counting `public`", "creating more than 1000 schemas is not allowed", Schema,
+         lambda schema: schema.name != "public", "54000", 1000),
     Rule("Tables", "creating more than 1000 tables not allowed", Table, sqlstate="54000", maximum=1000),
     Rule("Views", "creating more than 5000 views not allowed", View, sqlstate="54000", maximum=5000),
     _inferred("Sequences", "creating more than 5000 sequences not allowed", Sequence, sqlstate="54000", maximum=5000),

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from time import monotonic
+from typing import NamedTuple
 
 from frontend.sql.binder.types import Types
 from frontend.sql.dsql import rules
@@ -29,6 +30,16 @@ clock: Callable[[], float] = monotonic
 """The clock for the ages of transactions and connections, in seconds. Tests replace it."""
 
 
+class Progress(NamedTuple):
+    """What a transaction has done toward DSQL's limits, which ROLLBACK TO takes back."""
+
+    catalog: Catalog
+    row_count: int = 0
+    has_ddl: bool = False
+    has_dml: bool = False
+    written_bytes: int = 0
+
+
 class StrictTransaction(Transaction):
     """A `Transaction` that fails where one of DSQL would. The session calls `start` before using it.
 
@@ -38,18 +49,30 @@ class StrictTransaction(Transaction):
         has_dml: A statement that can write or lock rows has started, whether or not it found any.
     """
 
-    __slots__ = ("_began", "_before", "_catalog", "has_ddl", "has_dml", "row_count")
+    __slots__ = ("_began", "_before", "_catalog", "_initial", "_undone_bytes", "has_ddl", "has_dml", "row_count")
 
     is_strict = True
     TRANSFERRED = ("row_count", "has_dml")
 
     def start(self, catalog: Catalog, age_seconds: float) -> None:
         """Set the catalog of the snapshot, and the time that has passed since BEGIN."""
-        self._catalog = catalog
         self._began = clock() - age_seconds
-        self.row_count = 0
-        self.has_ddl = self.has_dml = False
-        self._before = (0, False)
+        self._initial = Progress(catalog)
+        self.restore(None)
+
+    def progress(self) -> Progress:
+        """Return the state for a savepoint."""
+        return Progress(self._catalog, self.row_count, self.has_ddl, self.has_dml, self._written_bytes)
+
+    def restore(self, progress: Progress | None) -> None:
+        """Return to the state of a savepoint. None stands for one that precedes the transaction's first statement."""
+        self._catalog, self.row_count, self.has_ddl, self.has_dml, written_bytes = progress or self._initial
+        self._undone_bytes = self.buffer.bytes - written_bytes  # The buffer goes on counting what was rolled back.
+        self._before = (self.row_count, self.has_ddl)
+
+    @property
+    def _written_bytes(self) -> int:
+        return self.buffer.bytes - self._undone_bytes
 
     def begin_statement(self) -> None:
         super().begin_statement()
@@ -76,6 +99,10 @@ class StrictTransaction(Transaction):
             raise rules.DDL_WITH_DML.error()
         self.has_dml = True
 
+    def lock_row(self, key: bytes, strength: int, wait: str, relation: str, is_clause: bool = True) -> bool:
+        """Ignore NOWAIT and SKIP LOCKED. DSQL has no locks, so two transactions get the row and one fails at COMMIT."""
+        return super().lock_row(key, strength, "block", relation, is_clause)
+
     def depend(self, relations: tuple[tuple[int, int], ...]) -> None:
         if relations:  # DSQL cannot read at an old snapshot either
             self._check_age()
@@ -96,7 +123,7 @@ class StrictTransaction(Transaction):
 
     def check_commit(self) -> None:
         self._check_age()
-        size = self.buffer.bytes + rules.WRITE_OVERHEAD_BYTES * len(self.writes)
+        size = self._written_bytes + rules.WRITE_OVERHEAD_BYTES * len(self.writes)
         if size > rules.TRANSACTION_BYTES.maximum and not self.has_ddl:
             raise rules.TRANSACTION_BYTES.error(detail=f"Current transaction size {size / rules.MIB:.2f}mb > 10mb")
 

@@ -11,6 +11,7 @@ from frontend.evaluation.context import Context
 from frontend.evaluation.large_values import check_value_size, value_bytes
 from frontend.evaluation.routines import CallSite
 from frontend.evaluation.trigger_data import Row
+from frontend.sql.binder import plpgsql_bodies
 from frontend.sql.binder.collations import field_collations
 from frontend.sql.binder.definitions import value_column
 from frontend.sql.binder.types import POLYMORPHIC, stored_fields
@@ -38,7 +39,7 @@ def validate(context: Context, routine: Routine) -> None:
     elif routine.language == "sql":
         sql_functions.parsed_body(context.catalog, routine)
     else:
-        plpgsql.parsed_body(routine)
+        plpgsql_bodies.parsed_body(routine)
 
 
 def compile_routine(context: Context, routine: Routine, site: CallSite, validity: Validity) -> Body:

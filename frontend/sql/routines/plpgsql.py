@@ -21,19 +21,19 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from sys import getrefcount
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Any
 
 from frontend.builtin.lookup import is_routine
 from frontend.errors import SqlError
 from frontend.sql.binder.coercion import unknown_to_text
+from frontend.sql.binder.plpgsql_bodies import EVENT_VARIABLES, SPECIAL_VARIABLES, TRIGGER_VARIABLES, parsed_body
 from frontend.sql.binder.statement import Query
-from frontend.sql.binder.types import POLYMORPHIC
 from frontend.sql.compiler.codegen import Binding, Function, Module
 from frontend.sql.compiler.expressions import Expressions
 from frontend.sql.compiler.plan import PlanCompiler
 from frontend.sql.parser import ast
 from frontend.sql.parser.ast import plpgsql as tree
-from frontend.sql.parser.plpgsql import STACKED_ITEMS, parse_body
+from frontend.sql.parser.plpgsql import STACKED_ITEMS
 from frontend.sql.plan import logical
 from frontend.sql.routines import conversions, row_variables, sites, statements, trigger_rows
 from frontend.sql.routines.results import ALL, ON_DEMAND, WITHOUT_QUERIES
@@ -53,39 +53,12 @@ if TYPE_CHECKING:
     from frontend.sql.routines.signatures import Body, CallTypes
     from storage.catalog.objects import Routine
 
-TRIGGER_VARIABLES = {
-    "new": oids.RECORD, "old": oids.RECORD, "tg_name": oids.NAME, "tg_when": oids.TEXT, "tg_level": oids.TEXT,
-    "tg_op": oids.TEXT, "tg_relid": oids.OID, "tg_relname": oids.NAME, "tg_table_name": oids.NAME,
-    "tg_table_schema": oids.NAME, "tg_nargs": oids.INT4, "tg_argv": oids.TEXTARRAY,
-}  # fmt: skip
-"""The variables of a trigger function, which are its arguments in this order, and their types."""
-
-_EVENT_VARIABLES = {"tg_event": oids.TEXT, "tg_tag": oids.TEXT}
-_SPECIAL_VARIABLES = {oids.TRIGGER: TRIGGER_VARIABLES, oids.EVENT_TRIGGER: _EVENT_VARIABLES}
-
 _WRITES = (ast.Insert, ast.Update, ast.Delete, ast.Merge)
 _USES_SEQUENCE = re.compile(r"\b(?:next|curr|set)val\s*\(", re.IGNORECASE)
 _APPENDS = ("array_append", "array_cat")
 _CASTING_RESULT = "while casting return value to function's return type"
 _WRONG_RECORD = "returned record type does not match expected record type"
 _WRONG_QUERY = "structure of query does not match function result type"
-
-
-def parsed_body(routine: Routine) -> tree.Body:
-    """Parse the body of a routine."""
-    special = tuple(_SPECIAL_VARIABLES.get(routine.type, ()))
-    if routine.type in POLYMORPHIC and not routine.outputs:
-        special = ("$0",)
-    names = tuple([parameter.name for parameter in routine.parameters])
-    return parse_body(routine.body, tree.Signature(routine.name, names, special, _result(routine), routine.returns_set))
-
-
-def _result(routine: Routine) -> Literal["value", "outputs", "void", "procedure"]:
-    if routine.kind == "p" and routine.oid:  # A DO block has no OID.
-        return "procedure"
-    if routine.outputs:
-        return "outputs"
-    return "void" if routine.type in (oids.VOID, oids.EVENT_TRIGGER) else "value"
 
 
 def validate(context: Context, routine: Routine, types: CallTypes) -> None:
@@ -122,7 +95,7 @@ def _variable_columns(
 ) -> list[logical.Column]:
     """Return the name and type of each variable. `row_type` is that of NEW and OLD."""
     declared = {**TRIGGER_VARIABLES, "new": row_type, "old": row_type, "found": oids.BOOL, "$0": types.result}
-    declared |= _EVENT_VARIABLES
+    declared |= EVENT_VARIABLES
     columns: list[logical.Column] = []
     for variable in body.variables:
         if variable.number < len(types.parameters):
@@ -259,8 +232,8 @@ class _Compiler:
         inputs = [
             each for each, parameter in zip(variables, routine.parameters, strict=False) if parameter.mode in "ibv"
         ]
-        if routine.type in _SPECIAL_VARIABLES:
-            inputs = variables[: len(_SPECIAL_VARIABLES[routine.type])]
+        if routine.type in SPECIAL_VARIABLES:
+            inputs = variables[: len(SPECIAL_VARIABLES[routine.type])]
         self.line(" = ".join([*[f"v{each.number}" for each in variables if each not in inputs], "None"]))
         self.line(f"{self.values(inputs)} = arguments")
         self.line(f"{self.found} = has_returned = False; count = jump = 0")

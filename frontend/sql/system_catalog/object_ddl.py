@@ -9,12 +9,15 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence as Items
 
+from msgspec.structs import replace
+
 from frontend.access.acl import HISTORY
 from frontend.builtin.extensions import EXTENSION_CLASSES
 from frontend.builtin.installed_extensions import schema_of
 from frontend.builtin.keywords import quote_identifier, quote_string
 from frontend.builtin.lookup import functions_named
 from frontend.evaluation.context import Context
+from frontend.settings.profiles import profile_of
 from frontend.sql.binder.types import Types
 from frontend.sql.deparse.statements import deparse_expression, is_call
 from frontend.sql.deparse.stored_text import current_text, parsed_expression, private_tree
@@ -372,6 +375,15 @@ def key_definition(context: Context, table: Table, part: KeyPart, method: str, *
     return text
 
 
+def _as_in_dsql(table: Table, index: Index) -> Index:
+    """Return an index as DSQL shows it. A primary key stores the rows there, so it includes all other columns."""
+    if table.primary_key is None or table.primary_key.index != index.oid:
+        return index
+    key = {part.number for part in index.key}
+    others = [column.number for column in table.columns if not column.dropped and column.number not in key]
+    return replace(index, include=tuple(others))
+
+
 def index_definition(context: Context, index: Index, *, qualified: bool = True) -> str:
     """Return the CREATE INDEX statement of an index, as pg_get_indexdef does.
 
@@ -385,10 +397,12 @@ def index_definition(context: Context, index: Index, *, qualified: bool = True) 
     keys = [key_definition(context, table, part, index.method, readable=not qualified) for part in index.key]
     # Without quotes, the statement would be read as CREATE INDEX ASYNC.
     index_name = '"async"' if index.name == "async" else quote_identifier(index.name)
-    text = (
-        f"CREATE {'UNIQUE ' if index.unique or index.temporal_key else ''}INDEX {index_name} ON {name} USING "
-        f"{index.method} ({', '.join(keys)})"
-    )
+    method: str = index.method
+    if method == "btree" and profile_of(context).is_strict:
+        method, index = "btree_index", _as_in_dsql(table, index)
+
+    unique = "UNIQUE " if index.unique or index.temporal_key else ""
+    text = f"CREATE {unique}INDEX {index_name} ON {name} USING {method} ({', '.join(keys)})"
     text += _included(table, index) + " NULLS NOT DISTINCT" * index.nulls_not_distinct + _options(index)
     if index.predicate is not None:
         text += f" WHERE {_condition(context, table, index.predicate, not qualified)}"

@@ -37,7 +37,8 @@ def dsql_refusals(sql: str) -> Iterator[tuple[int | None, str, str]]:
     """Return what the profile `dsql-strict` would refuse in an SQL text, without running it.
 
     The columns are `statement` (counted from 1), `sqlstate` and `message`. A text that cannot be parsed gives one row
-    with a NULL `statement`. Only the [rules on syntax](dsql-rules.md#syntax) are checked.
+    with a NULL `statement`, and a warning has the SQLSTATE `01000`. Only the [rules on syntax](dsql-rules.md#syntax)
+    are checked.
     """
     try:
         statements = parse(sql)

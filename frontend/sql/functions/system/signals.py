@@ -70,7 +70,7 @@ def pg_terminate_backend(context: Context, process_id: int, timeout_ms: int) -> 
 
 @scalar("sys.terminate_session(int4)", context=True, blocking=True)
 def terminate_session(context: Context, process_id: int) -> Generator[float, None, bool]:
-    """End a session like `pg_terminate_backend`, which the profile `dsql-strict` refuses."""
+    """End a session like `pg_terminate_backend`, without the warning of the profile `dsql-strict`."""
     return (yield from pg_terminate_backend(context, process_id, 0))
 
 

@@ -543,8 +543,8 @@ def parse_create_index(parser: Parser) -> ast.CreateIndex:
     result = ast.CreateIndex(table.relation, [], name, unique, concurrently, asynchronous, position=position)
     result.only = table.only
     result.if_not_exists = if_not_exists
-    if parser.accept("using"):
-        result.method = parser.name()
+    if parser.accept("using") and (method := parser.name()) != "btree_index":  # This is DSQL's name for the default.
+        result.method = method
     result.elements = parser.enclosed_list(parse_index_element, parser)
     if parser.accept("include"):
         result.including = parser.enclosed_list(parse_index_element, parser)
