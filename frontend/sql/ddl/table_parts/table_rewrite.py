@@ -210,6 +210,8 @@ def as_owner[Pause, Result](
     """Run work on a table as its owner, so that the owner's functions do not get a maintainer's privileges."""
     context = environment.context
     with context.settings_undone():
+        if not context.principal.owns(table):  # Its search path could make the owner's functions call its own.
+            context.set_setting("search_path", "pg_catalog, pg_temp", True)
         return (yield from steps_as(context, table.owner, work, restricted=True))
 
 
