@@ -121,6 +121,9 @@ class _Merge:
         # RETURNING sees the source, and then the row that the action has written or deleted.
         versions: tuple[logical.RowVersion, ...] = ()
         if node.returning:
+            for source_item in source_names if self._changes_unmatched_targets else ():
+                if (absent := source_item.source or source_item.join) is not None:
+                    absent.nullable = True
             query.merge_action = query.column("merge_action", oids.TEXT)
             item, written = bind_version(query, self.relation, "written", self._name, self.target_item.schema)
             query.namespace = [*source_names, item]
@@ -146,6 +149,10 @@ class _Merge:
     def _name(self) -> str:
         return self.target_item.name or ""
 
+    @property
+    def _changes_unmatched_targets(self) -> bool:
+        return any(when.by_source and when.action != "nothing" for when in self.node.whens)
+
     def _joined(self, source: logical.Plan, condition: logical.Expression) -> tuple[logical.Plan, int]:
         """Return the join of the source with the target, and `Merge.marker_id`."""
         written, table = self.target.written, self.target.source
@@ -156,7 +163,7 @@ class _Merge:
             rows = logical.Filter(columns=rows.columns, input=rows, condition=written.condition)
 
         marker_id = 0
-        if any(when.by_source and when.action != "nothing" for when in self.node.whens):
+        if self._changes_unmatched_targets:
             marker = self.query.column("*", oids.BOOL)
             values = (*map(reference, source.columns), logical.Constant(type=oids.BOOL, value=True))
             source = logical.Project(columns=(*source.columns, marker), input=source, expressions=values)

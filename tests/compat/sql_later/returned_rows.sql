@@ -149,3 +149,25 @@ RESET ROLE;
 SELECT * FROM secrets ORDER BY id;
 DROP OWNED BY returning_clerk;
 DROP ROLE returning_clerk;
+-- A row that no source row matches has NULL as its whole source row, whatever the source is.
+CREATE TABLE absent_target AS SELECT generate_series(1, 2) id;
+CREATE TABLE absent_source AS SELECT 1 id, NULL::text note;
+CREATE VIEW absent_view AS SELECT id, 5 five FROM absent_source;
+-- unordered
+MERGE INTO absent_target t USING absent_source s ON t.id = s.id WHEN MATCHED THEN UPDATE SET id = t.id WHEN NOT MATCHED BY SOURCE THEN UPDATE SET id = t.id RETURNING t.id, s, s.tableoid > 0;
+-- unordered
+MERGE INTO absent_target t USING absent_view s ON t.id = s.id WHEN MATCHED THEN UPDATE SET id = t.id WHEN NOT MATCHED BY SOURCE THEN UPDATE SET id = t.id RETURNING t.id, s::text, five;
+-- unordered
+MERGE INTO absent_target t USING (SELECT 1 id, 2 two) s ON t.id = s.id WHEN MATCHED THEN UPDATE SET id = t.id WHEN NOT MATCHED BY SOURCE THEN UPDATE SET id = t.id RETURNING t.id, s, to_json(s);
+-- unordered
+MERGE INTO absent_target t USING (VALUES (1, 2)) s (id, two) ON t.id = s.id WHEN MATCHED THEN UPDATE SET id = t.id WHEN NOT MATCHED BY SOURCE THEN UPDATE SET id = t.id RETURNING t.id, s, (SELECT s);
+-- unordered
+MERGE INTO absent_target t USING generate_series(1, 1) s (id) ON t.id = s.id WHEN MATCHED THEN UPDATE SET id = t.id WHEN NOT MATCHED BY SOURCE THEN UPDATE SET id = t.id RETURNING t.id, s;
+-- unordered
+MERGE INTO absent_target t USING unnest('{1}'::int[], '{a}'::text[]) s (id, note) ON t.id = s.id WHEN MATCHED THEN UPDATE SET id = t.id WHEN NOT MATCHED BY SOURCE THEN UPDATE SET id = t.id RETURNING t.id, s;
+-- unordered
+MERGE INTO absent_target t USING (absent_source JOIN absent_view USING (id)) s ON t.id = s.id WHEN MATCHED THEN UPDATE SET id = t.id WHEN NOT MATCHED BY SOURCE THEN UPDATE SET id = t.id RETURNING t.id, s;
+-- unordered
+MERGE INTO absent_target t USING absent_source s LEFT JOIN absent_view v USING (id) ON t.id = s.id WHEN MATCHED THEN UPDATE SET id = t.id WHEN NOT MATCHED BY SOURCE THEN UPDATE SET id = t.id RETURNING t.id, s, v::text;
+-- unordered
+MERGE INTO absent_target t USING JSON_TABLE('[1]', '$[*]' COLUMNS (id int PATH '$', n FOR ORDINALITY)) s ON t.id = s.id WHEN MATCHED THEN UPDATE SET id = t.id WHEN NOT MATCHED BY SOURCE THEN UPDATE SET id = t.id RETURNING t.id, s;
