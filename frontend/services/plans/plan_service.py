@@ -422,7 +422,7 @@ class PlanService:
         if nesting is not None:
             variables = Variables((), {}, {}, relation=nesting.relation, transition_tables=nesting.transition_tables)
         has_warned = self.profile.is_strict and check_syntax(context, node)
-        catalog, reads_history, statistics_version = context.definitions, context.reads_history, self.statistics.version
+        catalog, statistics_version = context.definitions, self.statistics.version
         with RecordingCatalog(catalog) as recording:
             recorded: Any = RecordingContext(context, recording)
             principal = recorded.principal
@@ -441,7 +441,9 @@ class PlanService:
             if has_warned:  # A cached plan would warn only the first session that runs it.
                 bound = replace(bound, depends_on_bind_time=True)
             snapshot = None
-            if principal.catalog is not recording and (reads_history or catalog.version != principal.catalog.version):
+            if principal.catalog is not recording and (
+                (reads_history := context.reads_history) or catalog.version != principal.catalog.version
+            ):
                 if reads_history and context.tries_changes and not context.is_rollback_only:
                     # Unlike a rollback-only session, it may have committed a privilege for itself.
                     raise read_only.refused("read the past of a disposable node")
