@@ -34,6 +34,7 @@ logger = logging.getLogger(__name__)
 SHARES = {"cache_bytes": 8, "transaction_memory_bytes": 32, "temporary_bytes_max": 4, "forked_worker_bytes_max": 2}
 """For each setting, the divisor that gives its share of `memory_bytes`. At 2 GiB the shares equal the defaults."""
 PLAN_SHARE = 32
+WORK_SHARE = 16
 ANALYTICS_SHARE = 4
 VECTOR_INDEX_SHARE = 4
 VALUE_SHARE = 16

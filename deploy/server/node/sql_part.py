@@ -30,7 +30,7 @@ from deploy.server.node.auth_config import password_use, read_mappings, read_rul
 from deploy.server.node.context import keep_running, load_module, naming
 from deploy.server.node.file_limits import clients_max, descriptor_limit, pending_connections_max
 from deploy.server.node.journal_part import JournalPart
-from deploy.server.node.memory import ANALYTICS_SHARE, PLAN_SHARE, VALUE_SHARE, VECTOR_INDEX_SHARE
+from deploy.server.node.memory import ANALYTICS_SHARE, PLAN_SHARE, VALUE_SHARE, VECTOR_INDEX_SHARE, WORK_SHARE
 from deploy.server.node.process import load_tracing
 from deploy.server.node.saved_counters import load_counters, save_counters
 from deploy.server.node.secondary_messages import process_name
@@ -65,6 +65,7 @@ from frontend.session.system.pg_locks import serve_lock_views
 from frontend.settings.profiles import PROFILES
 from frontend.settings.settings import COMMIT_FAILURE_SHARE, with_unit
 from frontend.sql.dsql.rules import MESSAGE_BYTES
+from frontend.sql.executor.state import WORK_BYTES_MAX
 from frontend.stream.destinations import Destinations
 from frontend.stream.slots import PROGRESS_SECONDS, SLOTS_MAX
 from frontend.stream.tail import JournalTailer
@@ -225,6 +226,8 @@ class SqlPart(ABC):
             logger.warning("commit_failure_share is %g: commits will fail on purpose", node.commit_failure_share)
             defaults = {**profile.defaults, COMMIT_FAILURE_SHARE: str(node.commit_failure_share)}
             profile = replace(profile, defaults=defaults)
+        if 0 < (work_bytes := limits.memory_bytes // WORK_SHARE) < WORK_BYTES_MAX:  # A query spills before it is ended.
+            profile = replace(profile, defaults={**profile.defaults, "work_mem": f"{work_bytes >> 20}MB"})
         column_files, disk = None, self.context.disk
         if backend.stream is not None:
             column_files = ColumnFiles(

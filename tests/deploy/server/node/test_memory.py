@@ -189,6 +189,14 @@ def test_a_session_whose_portals_hold_parameters_is_ended(server: Server) -> Non
 
 
 @pytest.mark.release
+def test_a_large_hash_table_spills_within_the_smallest_limit() -> None:
+    groups = "SELECT repeat(md5(n::text), 4), count(*), max(n) FROM generate_series(1, 1000000) n GROUP BY 1"
+    with Server(memory_bytes=str(MEMORY_BYTES_MIN)) as node, node.connect() as connection:
+        assert connection.execute(f"SELECT count(*) FROM ({groups}) g").fetchall() == [(1_000_000,)]
+        assert connection.execute("SHOW work_mem").fetchall() == [("16MB",)]
+
+
+@pytest.mark.release
 def test_many_small_writes_fit_into_the_smallest_limit() -> None:
     with Server(memory_bytes=str(MEMORY_BYTES_MIN)) as node, node.connect() as connection:
         connection.execute("CREATE TABLE t (id int PRIMARY KEY, a int, b int)")
