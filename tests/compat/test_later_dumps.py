@@ -95,7 +95,7 @@ def dumped_lines(dsn: str) -> list[str]:
     """Return a dump and the NOT NULL columns. The names and origins of ordinary NOT NULL constraints are left out."""
     text = re.sub(r"(?m) CONSTRAINT \w+(?= NOT NULL,?$)|^    NOT NULL \w+,\n", "", run("pg_dump", dsn))
     text += run("psql", dsn, "-Atc", NOT_NULL)
-    return [line for line in text.splitlines() if not line.startswith(("--", "\\"))]
+    return [line for line in text.splitlines() if not line.startswith(("--", "\\restrict", "\\unrestrict"))]
 
 
 @pytest.mark.long

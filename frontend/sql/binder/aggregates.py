@@ -29,6 +29,7 @@ from frontend.sql.plan.equivalence import equivalent, has_hash, has_subquery
 from frontend.sql.plan.nodes import replace
 from frontend.sql.plan.walk import rewrite, walk, walk_local
 from frontend.types import oids
+from storage.catalog.objects import Constraint, Table
 
 
 def bind_aggregate(
@@ -267,6 +268,13 @@ class Grouping:
     def _outputs(self) -> set[int]:
         return {column.id for column in (*self.columns, *self._added.values())}
 
+    def _primary_key(self, table: Table) -> Constraint | None:
+        """Return the table's primary key. One WITHOUT OVERLAPS is stored as an exclusion constraint."""
+        catalog = self.query.binding.catalog
+        exclusions = [each for each in table.constraints if each.kind == "x"]
+        temporal = [each for each in exclusions if catalog.index(each.index).temporal_key == "p"]
+        return table.primary_key or next((each for each in temporal if not each.deferrable), None)
+
     def _dependent(self, expression: logical.ColumnRef) -> logical.Column | None:
         """Return the extra key for a column whose table is grouped by its primary key, otherwise None."""
         known = self._added.get(expression.id)
@@ -275,7 +283,7 @@ class Grouping:
         source, attribute = self.query.binding.provenance.get(expression.id, (None, 0))
         if not isinstance(source, TableSource | VirtualSource) or source.query is not self.query:
             return None
-        key = source.table.primary_key if isinstance(source, TableSource) else None
+        key = self._primary_key(source.table) if isinstance(source, TableSource) else None
         numbers = source.key_columns() if isinstance(source, VirtualSource) else key and key.columns
         if not numbers:
             return None

@@ -3,6 +3,8 @@ CREATE TABLE price (id int4range, during daterange, amount int, PRIMARY KEY (id,
 CREATE TABLE sale (id int4range, period daterange, FOREIGN KEY (id, PERIOD period) REFERENCES price DEFERRABLE);
 SELECT pg_get_constraintdef(oid), pg_get_indexdef(conindid) FROM pg_constraint WHERE connamespace = 'temporal_keys'::regnamespace AND contype <> 'n' ORDER BY 1;
 INSERT INTO price VALUES ('[1,2)', '[2026-01-01,2026-02-01)', 1), ('[1,2)', '[2026-02-01,2026-03-01)', 2), ('[1,2)', '[2026-04-01,)', 3), ('[2,3)', '(,)', 4);
+SELECT id, during, amount, count(*) FROM price GROUP BY during, id ORDER BY 3;
+SELECT id, amount FROM price GROUP BY id;
 INSERT INTO price VALUES ('[1,2)', '[2026-02-28,2026-03-05)');
 INSERT INTO price VALUES ('[1,2)', '[2026-02-28,2026-03-05)') ON CONFLICT DO NOTHING;
 INSERT INTO price VALUES ('[1,2)', 'empty');
