@@ -6,8 +6,9 @@ The fleet has one host in each of three regions on this machine. Each SQL proces
 CPU quota as soon as it exists. That quota stands for a core, so the ratios are projections for a host with more cores.
 The hosts, the other region's member and the witness have no quota.
 
-    a fleet that must not grow:  saturate one process
-    another fleet:               low load ─▶ eight times that ─▶ low load ─▶ grow again, and saturate four processes
+    a fleet that must not grow:    saturate one process
+    another fleet:                 low load ─▶ eight times that ─▶ low load
+    a fleet that must not shrink:  grow, and saturate four processes
 
 Saturating clients send each statement as soon as they have the previous result. The others keep to a schedule, and
 their latency includes the time by which they are late. All reconnect at an interval, like those of a pool, and then
@@ -60,6 +61,7 @@ CREATE TABLE account (id int PRIMARY KEY, balance int, filler text);
 INSERT INTO account SELECT g, 0, repeat('x', 80) FROM generate_series(1, {ROWS}) g
 """
 _POLL_SECONDS = 0.05
+_LONG_SECONDS = 600
 
 
 @dataclass
@@ -149,11 +151,15 @@ class _Clients:
         for group in groups:
             group.result()
 
-        for log in self.script.parent.glob("log.*"):
+        for log in self.logs():
             for line in log.read_text().splitlines():
                 _, _, latency_us, _, second, *_ = line.split()
                 run.latencies_ms[int(second)].append(int(latency_us) / 1000)
             log.unlink()
+
+    def logs(self) -> list[Path]:
+        """Return the files in which the clients record their statements."""
+        return [*self.script.parent.glob("log.*")]
 
     def _work(self, rate: float, seconds: int, done: threading.Event) -> None:
         target = self.member.target
@@ -190,8 +196,12 @@ def _saturate(clients: _Clients, run: Run) -> dict[str, range]:
     """Run each script without a limit, and return the seconds that count."""
     periods = {}
     for name in SCRIPTS:
-        with replace(clients, count=SATURATING_CLIENTS, lifetime_seconds=PHASE_SECONDS_MAX).working(run, name, 1):
-            periods[name] = _period(6, 8)  # The clients log in first.
+        with replace(clients, count=SATURATING_CLIENTS, lifetime_seconds=_LONG_SECONDS).working(run, name, 1):
+            # pgbench runs no statement until all its clients have logged in, one after another.
+            deadline = time.monotonic() + PHASE_SECONDS_MAX
+            while time.monotonic() < deadline and not any(log.stat().st_size for log in clients.logs()):
+                time.sleep(_POLL_SECONDS)
+            periods[name] = _period(3, 10)
     return periods
 
 
@@ -211,9 +221,11 @@ def _vary_load(clients: _Clients, run: Run, low_rate: float) -> dict[str, range]
 
 
 @contextmanager
-def _fleet(run: Run, quota: float, process_count_max: int, lifetime_seconds: int) -> Iterator[_Clients]:
+def _fleet(
+    run: Run, quota: float, process_count_max: int, lifetime_seconds: int, shrink_seconds: int = SHRINK_SECONDS
+) -> Iterator[_Clients]:
     """Run a fleet whose cluster has the table, and record in `run` what happens to it."""
-    settings: dict[str, Any] = {"grow_seconds": GROW_SECONDS, "shrink_seconds": SHRINK_SECONDS}
+    settings: dict[str, Any] = {"grow_seconds": GROW_SECONDS, "shrink_seconds": shrink_seconds}
     inline = {"slice_ms_max": 1000}  # A forked worker would have a core of its own, but shares the quota.
     with (
         tempfile.TemporaryDirectory() as directory,
@@ -243,6 +255,7 @@ def measure(quota: float, lifetime_seconds: int, chart: Path | None) -> None:
         alone = _saturate(clients, run)
     with _fleet(run, quota, PROCESSES, lifetime_seconds) as clients:
         phases = _vary_load(clients, run, LOW_SHARE * run.rate(alone[QUERIES]))
+    with _fleet(run, quota, PROCESSES, lifetime_seconds, _LONG_SECONDS) as clients:
         with clients.working(run, QUERIES, GROUPS):
             _await_count(run, PROCESSES)
             time.sleep(5)  # The last gateway is still starting.
