@@ -157,7 +157,7 @@ class Watchdog:
             schedule_slice(self._loop, lambda: None if self._loop is None else pending.finish())
             waiter.wait(pending)
         elif lasted >= self._planning_seconds or not _is_planning(frame) or is_building_shared_cache(frame):
-            self._workers.offload(frame)
+            self._workers.offload(frame, is_only_slow=True)
 
     def _charge(self, waiter: TaskRunner | waiting.Job | None) -> SqlError | None:
         """Charge the memory's growth to the running work. Return the error with which it must end, if any."""

@@ -180,11 +180,14 @@ class WorkerPool:
 
     # ── forking ────────────────────────────────────────────────────────────────────────────────────────────────────
 
-    def offload(self, frame: FrameType | None) -> None:
+    def offload(self, frame: FrameType | None, *, is_only_slow: bool = False) -> None:
         """Offload the statement that is running in `frame` to a forked worker, if possible.
 
         The call returns in the worker. It also returns in the node if the statement cannot be offloaded. A task that is
         filling a cache for all sessions yields to other sessions instead, and then continues in the node.
+
+        Args:
+            is_only_slow: The statement has exceeded its time slice. Below `WORKER_BYTES_MIN`, a task then yields too.
 
         Raises:
             Offloaded: In the node, after a successful fork.
@@ -201,7 +204,7 @@ class WorkerPool:
         if any(worker.tasks is session.tasks and worker.is_unwinding for worker in self.running):
             return  # Generators that are closed while `Offloaded` propagates do not see it in exc_info.
         if session.tasks.is_running_here:
-            if is_building_shared_cache(frame):
+            if is_building_shared_cache(frame) or (is_only_slow and self.free_bytes() < WORKER_BYTES_MIN):
                 session.tasks.preempt()
                 return
             # Serve other sessions during the pause between forks.

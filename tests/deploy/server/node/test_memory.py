@@ -7,6 +7,7 @@ notice.
 
 from __future__ import annotations
 
+import os
 import re
 import time
 import urllib.request
@@ -158,6 +159,23 @@ def test_the_largest_open_transactions_are_ended(server: Server) -> None:
         assert small.execute("SELECT id FROM t").fetchall() == [(-1,)]
     with urllib.request.urlopen(f"http://127.0.0.1:{server.http_port}/status") as response:
         assert b"exceeded memory_bytes" in response.read()
+
+
+@pytest.mark.long
+def test_a_statement_that_exceeds_its_time_slice_is_not_forked_while_memory_is_scarce() -> None:
+    query = "SELECT count(*) FROM generate_series(1, 200000) n WHERE md5(n::text) <> ''"
+    settings = {"slice_ms_max": "0.5", "transaction_memory_bytes": str(4096 * MIB)}
+    with Server(memory_bytes=str(MEMORY_BYTES_MIN), **settings) as node, node.connect() as holder:
+        holder.execute("CREATE TABLE t (body bytea)")
+        holder.execute("BEGIN")
+        while metric(node, "boreal_memory_used_bytes") < MEMORY_BYTES_MIN - WORKER_BYTES_MIN * 3 // 4:
+            for _ in range(10):
+                holder.execute("INSERT INTO t VALUES (%b)", (os.urandom(400_000),))
+
+        with node.connect() as connection:
+            forked_count = metric(node, "boreal_copies_made_total")
+            assert connection.execute(query).fetchone() == (200_000,)
+            assert metric(node, "boreal_copies_made_total") == forked_count
 
 
 def test_a_session_that_has_sent_commit_is_left_alone(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
