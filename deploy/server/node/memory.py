@@ -176,6 +176,8 @@ class MemoryGuard:
         # A collection writes to every object, and so would copy the pages that are shared with forked workers.
         if not self.worker_ids() and time.monotonic() - self._collected_at > 10 * self._collection_seconds:
             self._collect()
+        else:
+            self._trim()  # The commit of a large transaction frees tens of megabytes a second.
         workers = {pid: private_bytes(pid) for pid in self.worker_ids()}
         used_bytes = anonymous_bytes(os.getpid()) + sum(workers.values())
         if used_bytes <= self._tolerated_bytes:
