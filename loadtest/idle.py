@@ -21,7 +21,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -29,7 +29,7 @@ from typing import Any
 import psycopg
 
 from loadtest.builds import ROOT, checkout
-from loadtest.cpu_time import cpu_time_seconds, process_tree
+from loadtest.cpu_time import process_tree
 from loadtest.fleet import REGIONS, LocalFleet, Pair
 from loadtest.service import Figures
 
@@ -38,6 +38,7 @@ SETTLE_SECONDS = 30.0
 """How long after the last statement a measurement begins."""
 MEASURED_SECONDS = 60.0
 """A whole period of all periodic work."""
+RECOVERY_SECONDS_MAX = 120.0
 WAKES = 5
 READ, WRITE = "SELECT count(*) FROM t", "INSERT INTO t VALUES (1)"
 
@@ -54,12 +55,30 @@ class DistantFleet(LocalFleet):
         return self.connect(pair[0])
 
     def idle_figures(self) -> tuple[float, float]:
-        """Return the CPU time of all hosts and nodes (% of a core), and the machine's TCP segments per second."""
+        """Return the CPU time of all hosts and nodes (% of a core), and the machine's TCP segments per second.
+
+        A thread that exits in the meantime does not count.
+        """
         time.sleep(SETTLE_SECONDS)
-        cpu_seconds, segments_count = cpu_time_seconds(self.process.pid), _sent_segments_count()
+        before, segments_count = self.cpu_seconds(), _sent_segments_count()
         time.sleep(MEASURED_SECONDS)
-        cpu_percent = 100 * (cpu_time_seconds(self.process.pid) - cpu_seconds) / MEASURED_SECONDS
-        return cpu_percent, (_sent_segments_count() - segments_count) / MEASURED_SECONDS
+        used_seconds = sum(seconds - before.get(thread, 0.0) for thread, seconds in self.cpu_seconds().items())
+        return 100 * used_seconds / MEASURED_SECONDS, (_sent_segments_count() - segments_count) / MEASURED_SECONDS
+
+    def cpu_seconds(self) -> dict[Path, float]:
+        """Return the CPU time of each thread of all hosts and nodes, by its directory in /proc."""
+        found = {}
+        for place in process_tree(self.process.pid):
+            with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # the process has just exited
+                for thread in (place / "task").iterdir():
+                    found[thread] = int((thread / "schedstat").read_text().split()[0]) / 1e9
+        return found
+
+    def kill(self) -> None:
+        """Kill all hosts and nodes. An overloaded fleet would take minutes to stop."""
+        for place in [*process_tree(self.process.pid)]:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(int(place.name), signal.SIGKILL)
 
     def memory_bytes(self) -> int:
         """Return the memory of all hosts and nodes, in which shared pages count once."""
@@ -147,7 +166,7 @@ def measure_many(tree: Path, cluster_count: int) -> Figures:
         cpu_percent, rate = fleet.idle_figures()
         cluster_mib = (fleet.memory_bytes() - empty_bytes) / cluster_count / (1 << 20)
         figures = {"cpu_percent": cpu_percent, "segments_per_second": rate, "memory_per_cluster_mib": cluster_mib}
-        figures["nodes_that_have_slept"] = fleet.sleep_count()
+        figures["processes"] = len([*process_tree(fleet.process.pid)])
         print(f"before the loss of a region: {figures}", file=sys.stderr, flush=True)
 
         def commit(connection: Connection) -> int:
@@ -160,9 +179,11 @@ def measure_many(tree: Path, cluster_count: int) -> Figures:
         _kill_region(fleet, REGIONS[1])
         began = time.perf_counter()
         with ThreadPoolExecutor(cluster_count) as pool:
-            failures_count = sum(pool.map(commit, connections))
-        seconds = time.perf_counter() - began
-    return figures | {"all_committed_seconds": seconds, "failed_statements": failures_count}
+            committed, waiting = wait([pool.submit(commit, each) for each in connections], RECOVERY_SECONDS_MAX)
+            figures |= {"waited_seconds": time.perf_counter() - began, "clusters_that_have_committed": len(committed)}
+            if waiting:
+                fleet.kill()
+    return figures | {"failed_statements": sum(each.result() for each in committed)}
 
 
 def main() -> None:
