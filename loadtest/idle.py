@@ -179,7 +179,9 @@ def measure_many(tree: Path, cluster_count: int) -> Figures:
         _kill_region(fleet, REGIONS[1])
         began = time.perf_counter()
         with ThreadPoolExecutor(cluster_count) as pool:
-            committed, waiting = wait([pool.submit(commit, each) for each in connections], RECOVERY_SECONDS_MAX)
+            ended, waiting = wait([pool.submit(commit, each) for each in connections], RECOVERY_SECONDS_MAX)
+            committed = [each for each in ended if each.exception() is None]
+            figures["lost_sessions"] = len(ended) - len(committed)
             figures |= {"waited_seconds": time.perf_counter() - began, "clusters_that_have_committed": len(committed)}
             if waiting:
                 fleet.kill()
