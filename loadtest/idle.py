@@ -38,6 +38,8 @@ SETTLE_SECONDS = 30.0
 """How long after the last statement a measurement begins."""
 MEASURED_SECONDS = 60.0
 """A whole period of all periodic work."""
+LAST_RUN_SECONDS = 150.0
+"""How long after its last statement a paused cluster may still run once more."""
 RECOVERY_SECONDS_MAX = 120.0
 WAKES = 5
 READ, WRITE = "SELECT count(*) FROM t", "INSERT INTO t VALUES (1)"
@@ -163,6 +165,7 @@ def measure_many(tree: Path, cluster_count: int) -> Figures:
         connections: list[Connection] = []
         while missing_count := min(cluster_count - len(connections), 2):
             connections += [stack.enter_context(fleet.open(each)) for each in fleet.create_pairs(missing_count, side=1)]
+        time.sleep(LAST_RUN_SECONDS)
         cpu_percent, rate = fleet.idle_figures()
         cluster_mib = (fleet.memory_bytes() - empty_bytes) / cluster_count / (1 << 20)
         figures = {"cpu_percent": cpu_percent, "segments_per_second": rate, "memory_per_cluster_mib": cluster_mib}
