@@ -74,7 +74,7 @@ class PostgresServer:
 
     @property
     def dsn(self) -> str:
-        return f"host={self.directory} user=postgres dbname=postgres"
+        return f"host={self.directory} user=postgres dbname=postgres" + (f" port={self.port}" if self.port else "")
 
     def _reachable_install(self) -> Path:
         if self.user is None:

@@ -1,12 +1,15 @@
 """The databases of real applications move from PostgreSQL 18 to Boreal and back.
 
 Each application migrates and fills a database of PostgreSQL 18. Its dump is restored into Boreal, dumped again and
-restored into PostgreSQL, and must then equal the original, except for the names of NOT NULL constraints.
+restored into PostgreSQL, and must then equal a direct restore, except for the names of NOT NULL constraints.
 """
 
 from __future__ import annotations
 
+import difflib
+
 import pytest
+from psycopg.conninfo import make_conninfo
 
 from loadtest.postgresql import INSTALLED_LATER
 from loadtest.target import free_port
@@ -39,10 +42,18 @@ def test_round_trip(application: Product) -> None:
         outcome = try_out(application, port)
         assert outcome.right, outcome.output
 
-        ours = new_database(node, "restored", run("pg_dump", later.dsn, "--statistics"))
+        # The application may have created a database of its own.
+        newest = run("psql", later.dsn, "-Atc", "SELECT datname FROM pg_database ORDER BY oid DESC LIMIT 1").strip()
+        dump = run("pg_dump", make_conninfo(later.dsn, dbname=newest), "--statistics")
+
+        # PostgreSQL itself prints some conditions differently after a restore.
+        direct, ours = new_database(later, "direct", dump), new_database(node, "restored", dump)
         again = new_database(later, "again", run("pg_dump", ours))
-        schema, tables = contents(later.dsn)
-        assert contents(again) == (schema, tables)
+        (schema, tables), (schema_again, tables_again) = contents(direct), contents(again)
+
+    differences = "\n".join(difflib.unified_diff(schema, schema_again, lineterm="", n=1))
+    assert not differences, differences
+    assert tables_again == tables
 
     rows_count = sum(map(len, tables))
     assert len(tables) > 20
