@@ -79,6 +79,7 @@ class RaftObserver:
         self._lost_ends: dict[str, int] = {}
         """The last index acknowledged by each voter that lost its disk. A majority may have included that voter."""
         self._durable: dict[str, int] = {}
+        self._attached: dict[str, object] = {}  # the log that has the hooks
 
     def attach(self, node: SimulatedNode) -> None:
         """Check a recovered node's existing log, and install hooks that check each new entry."""
@@ -134,7 +135,7 @@ class RaftObserver:
         self._durable[node.name] = log.last_index
         after = None if node.is_damaged else node.replica.events.first_position - 1  # the final check reads them
         node.replica.subscribe(lambda events: self.publish(node.name, events), after)
-        self._seen[node.name] = _Seen(0)
+        self._seen[node.name], self._attached[node.name] = _Seen(0), log
 
     def forget(self, node: SimulatedNode) -> None:
         """Discard the recorded promises of a node that lost its disk, or got an old image of it."""
@@ -220,8 +221,8 @@ class RaftObserver:
         """Check a serving node's term, role and commit index. Called after each of its callbacks."""
         consensus: Any = node.replica.consensus  # type: ignore[union-attr]
         seen = self._seen.get(node.name)
-        if seen is None:
-            return
+        if seen is None or self._attached[node.name] is not consensus._log:
+            return  # A node that is publishing a feed's events serves before `attach`, which then checks its log.
         term = consensus.raftCurrentTerm
         log = consensus._log
         if term != seen.term:
