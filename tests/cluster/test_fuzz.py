@@ -250,7 +250,8 @@ def fuzz(server: Server, stream: Callable[[random.Random], bytes], port: int) ->
     end = time.monotonic() + SECONDS
     count = 0
     try:
-        while time.monotonic() < end:
+        # On a slow machine, the fuzzing goes on until the probes have had enough answers to judge.
+        while time.monotonic() < end or any(probe.is_alive() and probe.answers <= 20 for probe in probes):
             send(port, stream(chance), chance)
             count += 1
     finally:

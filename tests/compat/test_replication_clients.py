@@ -31,6 +31,7 @@ ERROR_FIELDS = (
     Field.SEVERITY, Field.SQLSTATE, Field.MESSAGE_PRIMARY, Field.MESSAGE_DETAIL, Field.MESSAGE_HINT, Field.CONTEXT,
 )  # fmt: skip
 SECONDS_MAX = 30.0
+_ACTIVE_SLOTS = "SELECT slot_name FROM pg_replication_slots WHERE active AND starts_with(slot_name, 'cmd_')"
 
 _DIFFERS_BY_NATURE = re.compile(r"[0-9A-F]+/[0-9A-F]+$|[0-9A-F]{8}-[0-9A-F]{8}-1|\d{18,}")
 """Matches values that always differ between servers: LSNs, snapshot names and the system identifier."""
@@ -65,6 +66,8 @@ def answers(dsn: str) -> dict[str, list[str]]:
             found[f"{number}: {command}"] = reply = answer(connection, command)
             if reply[0] == "COPY_BOTH":
                 connection.close()
+                while setup.execute(_ACTIVE_SLOTS).fetchall():  # The server has yet to notice that.
+                    time.sleep(0.01)
                 connection = psycopg.connect(f"{dsn} replication=database", autocommit=True)
         connection.close()
         setup.execute("DROP PUBLICATION cmd")
