@@ -312,7 +312,7 @@ class JournalScan:
         numbers = readable_columns(self._principal, relation.oid, [column.number for column in relation.columns])
         if not numbers and not self._principal.is_superuser:
             return None
-        key = relation.table.key_columns
+        key = relation.key_columns
         is_whole = set(key) <= set(numbers)
         return _Shown(members(relation.table, numbers), members(relation.table, key) if is_whole else ())
 

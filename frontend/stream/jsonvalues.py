@@ -22,6 +22,7 @@ from frontend.types.datetime import (
     UNIX_EPOCH_DAYS,
     UNIX_EPOCH_MICROSECONDS,
     format_time,
+    infinity_sign,
     is_infinite_timestamp,
 )
 from frontend.types.registry import is_array, type_by_oid
@@ -192,6 +193,8 @@ def _epoch_us(value: int) -> int:
 
 
 def _interval_us(value: Interval) -> int | None:
+    if infinity_sign(value):
+        return value.microseconds  # the largest or smallest integer, as for timestamps
     days = value.months * _MONTH_DAYS + value.days
     microseconds = round(days * MICROSECONDS_PER_DAY) + value.microseconds
     return microseconds if -(2**63) <= microseconds < 2**63 else None

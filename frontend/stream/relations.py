@@ -75,6 +75,7 @@ class StreamedRelation:
         key_prefix: The prefix of the keys that contain its primary key values. It equals `prefix` unless the primary
             key is a separate index.
         columns: Its columns in order, excluding dropped ones.
+        key_columns: Attribute numbers of its primary key, which may be a temporal one.
         identity: Attribute numbers of the REPLICA IDENTITY columns, by which a consumer finds an old row.
         is_full: True if the identity is the whole row: with REPLICA IDENTITY FULL, or if there is no usable key. Every
             update and delete therefore has an identity.
@@ -107,6 +108,7 @@ class StreamedRelation:
         # Without a usable key, a consumer finds the old row by all its columns.
         indexes = catalog.indexes_of(table)
         self.key_prefix = keys.prefix(table.storage, next((index.index_id for index in indexes if index.primary), 0))
+        self.key_columns = table.declared_key_columns(indexes)
         identity = identity_columns(table, indexes)
         self.is_full = not identity
         self.identity = identity or tuple([column.number for column in self.columns])

@@ -549,6 +549,11 @@ class Table(Record, frozen=True, kw_only=True, tag="table"):
         key = self.primary_key
         return self.row_key if key is None else key.columns
 
+    def declared_key_columns(self, indexes: list[Index]) -> tuple[int, ...]:
+        """Return `key_columns`, or those of a temporal primary key, which is an exclusion constraint in `indexes`."""
+        temporal = [part.number for index in indexes if index.temporal_key == "p" for part in index.key]
+        return tuple(temporal) or self.key_columns
+
 
 class View(Record, frozen=True, kw_only=True, tag="view"):
     """A SQL view. `query` is canonical SQL text with every name schema-qualified as needed."""

@@ -20,6 +20,7 @@ from psycopg.conninfo import make_conninfo
 from loadtest.postgresql import INSTALLED_LATER
 from tests.compat.test_pg_dump import INHERITANCE, PARTITIONS, ROUTINES, SCHEMA
 from tests.deploy.tools.importer.harness import new_move
+from tests.frontend.http import stream_client
 from tests.oracle import Oracle
 from tests.server import ScaleOut, Server
 
@@ -203,6 +204,29 @@ def test_history_and_changes(node: Server) -> None:
         assert connection.execute("SELECT twice FROM price").fetchall() == [(9,)]
         earlier = f"SELECT twice FROM price ORDER BY 1 AS OF SYSTEM TIME '{before}'"
         assert connection.execute(earlier.encode()).fetchall() == [(-2,), (4,)]
+
+
+@pytest.mark.parametrize("publication", ["", "CREATE PUBLICATION prices FOR TABLE price;"], ids=["net", "published"])
+def test_a_new_period_is_streamed_as_a_new_key(node: Server, publication: str) -> None:
+    """An update in DSQL's format has no old row, so a consumer would otherwise keep both periods."""
+    dsn = new_database(node, name := f"periods_{len(publication)}", f"{TEMPORAL} {publication} {PRICES}")
+    with psycopg.connect(dsn, autocommit=True) as connection:
+        [(start,)] = connection.execute("SELECT pg_current_wal_lsn()").fetchall()
+        connection.execute("UPDATE price SET during = '[10,30)' WHERE net = 2")
+        connection.execute("UPDATE price SET during = during, net = 3 WHERE net = 2")
+        history = """SELECT count(*) FROM sys.journal WHERE key = '{"id": 1, "during": "[10,30)"}'"""
+        assert connection.execute(history).fetchall() == [(2,)]
+
+    async def read() -> list[tuple[str, str]]:
+        changes = []
+        async for line in stream_client.follow(node, database=name, begin=start, format="dsql"):
+            if "heartbeat" not in line:
+                changes.append((line["op"], (line["after"] or line["before"])["during"]))
+                if line["op"] == "u":
+                    break
+        return changes
+
+    assert stream_client.run(read()) == [("d", "[10,20)"), ("c", "[10,30)"), ("u", "[10,30)")]
 
 
 @pytest.mark.parametrize(

@@ -129,6 +129,14 @@ _CATALOG_CHECKS = (
     ),
     (
         Severity.NOTE,
+        "Boreal computes a virtual column when it writes the row, so the copy stops if the expression fails for one. "
+        "To find such rows beforehand, select these columns on the source.",
+        f"""SELECT format('%s.%I', c.oid::regclass, attname)
+            FROM pg_attribute JOIN pg_class c ON c.oid = attrelid JOIN pg_namespace n ON n.oid = relnamespace
+            WHERE attgenerated = 'v' AND NOT attisdropped AND relkind = 'r' AND {USER_SCHEMAS} ORDER BY 1""",
+    ),
+    (
+        Severity.NOTE,
         "The settings and privileges of the database itself are not copied. Repeat them in Boreal.",
         f"""SELECT split_part(unnest(setconfig), '=', 1) FROM pg_db_role_setting WHERE setdatabase = {_THIS_DATABASE}
             UNION SELECT 'GRANT and REVOKE ON DATABASE' FROM pg_database
@@ -273,7 +281,10 @@ def _try_rows(source: Session, target: Session, table: Table, report: Report) ->
 
 
 def _note_unpublished(report: Report) -> None:
-    advice = "To shorten the cut-over, give a large one a primary key or REPLICA IDENTITY FULL before the import."
+    advice = (
+        "To shorten the cut-over, give a large one a primary key or REPLICA IDENTITY FULL before the import. A key "
+        "with a generated column does not count, nor does FULL for a table with one since PostgreSQL 18."
+    )
     for table in report.tables:
         if table.published is Published.INSERTS:
             text = (

@@ -165,7 +165,11 @@ def _make_plan(options: Options, origin: Session, target: Session) -> tuple[Plan
         Severity.NOTE,
         "These settings differ in Boreal. The import computes values and index entries with those of the source, so "
         "set them with ALTER DATABASE before the application starts.",
-        *[name for name, setting in default_settings(options.source).items() if ours.get(name) != setting],
+        *[
+            f"{name} = {setting}" if "." not in name else name  # A custom setting may be a secret.
+            for name, setting in default_settings(options.source).items()
+            if ours.get(name) != setting
+        ],
     )
 
     # The whole report is printed before any refusal, so that the user can correct everything in one round.

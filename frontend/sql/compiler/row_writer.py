@@ -631,7 +631,7 @@ class _WriterSource:
         return f"{self.module.bind(self.writer, 'writer')}.streamed_limit.require({encoded}, context)"
 
     def _log_update(self, function: Function, touched: frozenset[int], encode: str) -> None:
-        key_columns = sorted(touched.intersection(self.table.key_columns))
+        key_columns = sorted(touched.intersection(self.target.key_columns))
         kind = KEY_UPDATE if key_columns or touched & self.writer.referable else UPDATE
         same = " and ".join([f"old[{number - 1}] == new[{number - 1}]" for number in key_columns])
         self._log(function, f"{kind}, key, {self._within_limit(f'{encode}(new)')}, 0 if {same or True} else {NEW_KEY}")
@@ -928,11 +928,11 @@ class _WriterSource:
         self._prepare(function, "new", changed)
         touched = self._touched(changed)
         # A row stored under a row id also moves when its key changes, so that CDC consumers see the old key deleted.
-        moves = bool(touched & set(self.table.key_columns))
+        moves = bool(touched & set(self.target.key_columns))
         touched_ids = {self.target.row_ids[number - 1] for number in touched}
         function.line("new_key = key")
         if moves:
-            same = " and ".join([f"old[{number - 1}] == new[{number - 1}]" for number in self.table.key_columns])
+            same = " and ".join([f"old[{number - 1}] == new[{number - 1}]" for number in self.target.key_columns])
             with function.block(f"if not ({same}):"):
                 function.line(f"new_key = {self._row_key('new')}")
                 if self.table.row_key:

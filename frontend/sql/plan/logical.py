@@ -984,6 +984,11 @@ class WriteTarget:
         """Check whether the table or any of its leaves has triggers to fire."""
         return bool(self.triggers) or any(leaf.triggers for leaf in self.leaves)
 
+    @property
+    def key_columns(self) -> tuple[int, ...]:
+        """Return the attribute numbers of the primary key, even a temporal one. A row moves when they change."""
+        return self.table.declared_key_columns([bound.index for bound in self.indexes])
+
 
 @plan_node
 class OnConflict:

@@ -328,7 +328,7 @@ def _table_constraints(context: Context, objects: Objects) -> Iterator[Row]:
             distinct = _yes(not (isinstance(index, Index) and index.nulls_not_distinct))
         yield (
             database, schema, constraint.name, database, schema, table.name, _CONSTRAINT_TYPES[constraint.kind],
-            _yes(constraint.deferrable), _yes(constraint.initially_deferred), "YES", distinct,
+            _yes(constraint.deferrable), _yes(constraint.initially_deferred), _yes(constraint.enforced), distinct,
         )  # fmt: skip
     for schema, item in _relations(context, objects):
         if isinstance(item, Table):

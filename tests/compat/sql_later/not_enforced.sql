@@ -55,3 +55,8 @@ SELECT conname, convalidated, conparentid <> 0 FROM pg_constraint WHERE conrelid
 DELETE FROM lax;
 ALTER TABLE lax ADD CONSTRAINT t_a_check CHECK (a > 0);
 INSERT INTO lax VALUES (-1);
+
+-- The information schema says which constraints are enforced.
+CREATE TABLE shown (id int PRIMARY KEY, up int REFERENCES shown NOT ENFORCED, CHECK (id > 0) NOT ENFORCED);
+SELECT constraint_name, enforced FROM information_schema.table_constraints
+WHERE table_name = 'shown' AND constraint_name NOT LIKE '%not_null' ORDER BY 1;

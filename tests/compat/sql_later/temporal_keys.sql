@@ -70,3 +70,13 @@ INSERT INTO follower VALUES ('[1,2)', '[2,6)');
 -- diverges: a partition has no constraint of its own for a foreign key that references its parent
 DELETE FROM two;
 SELECT * FROM parted ORDER BY 1, 2;
+
+-- A deferred check follows a row whose temporal primary key changes.
+CREATE TABLE moved_owner (id int PRIMARY KEY);
+CREATE TABLE moved (id int4range, during int4range, owner int REFERENCES moved_owner INITIALLY DEFERRED,
+    PRIMARY KEY (id, during WITHOUT OVERLAPS));
+BEGIN;
+INSERT INTO moved VALUES ('[1,2)', '[0,10)', 7);
+UPDATE moved SET during = '[0,5)';
+COMMIT;
+SELECT * FROM moved;
