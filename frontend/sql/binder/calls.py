@@ -16,7 +16,7 @@ from frontend.builtin.lookup import function_by_oid, is_routine, written_name
 from frontend.builtin.procs import Proc, aggregate_by_oid
 from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.clauses import LATERAL_HINT, check_aggregate, check_set_returning
-from frontend.sql.binder.coercion import apply_typmod, cast_path, coerce, coerce_to
+from frontend.sql.binder.coercion import apply_typmod, cast_path, coerce, coerce_to, unknown_to_text
 from frontend.sql.binder.collations import inherit, input_collation, name_of_collation, with_collation
 from frontend.sql.binder.expressions import bind, binds
 from frontend.sql.binder.operations import call, call_by_name, signature
@@ -71,7 +71,8 @@ def bind_any_call(
     """Bind a function call, leaving a set-returning call as a `SetReturningCall`.
 
     Args:
-        named_by: Optional callback that chooses the name of a pg_catalog function from the argument types.
+        named_by: For an SQL/JSON aggregate, a callback that chooses the name of the pg_catalog function from the
+            argument types. An argument of unknown type is then text.
     """
     binding = query.binding
     position = node.position
@@ -85,6 +86,8 @@ def bind_any_call(
     if not argument_names:
         # JDBC's {? = call f(?)} passes its OUT parameter as a void argument. PostgreSQL also ignores it.
         arguments = [item for item in arguments if item.type != oids.VOID or not isinstance(item, logical.ParameterRef)]
+    if named_by is not None:
+        arguments = [unknown_to_text(binding, item) for item in arguments]
     sort_arguments = [bind(query, item.expression) for item in node.within_group]
     given = [item.type for item in (*arguments, *sort_arguments)]
 

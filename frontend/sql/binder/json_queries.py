@@ -16,7 +16,7 @@ from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.coercion import cannot_cast, coerce, coerce_to, unknown_to_text
 from frontend.sql.binder.collations import collator_for, derive
 from frontend.sql.binder.expressions import bind, binds
-from frontend.sql.binder.json_syntax import as_text_type
+from frontend.sql.binder.json_syntax import as_text_type, check_result_encoding
 from frontend.sql.binder.operations import call_by_name
 from frontend.sql.binder.statement import Query, StatementBinding
 from frontend.sql.binder.stored_expressions import has_changing_text
@@ -161,6 +161,7 @@ def _result_type(binding: StatementBinding, clauses: ast.JsonClauses, default: i
         raise SqlError("0A000", f"returning {kind} is not supported in SQL/JSON functions")
     if clauses.format and target not in (oids.BYTEA, oids.JSON, oids.JSONB) and types.category(target) != "S":
         raise SqlError("0A000", "cannot use JSON format with non-string output types", position=clauses.format.position)
+    check_result_encoding(clauses.format, target)
     return target, typmod
 
 

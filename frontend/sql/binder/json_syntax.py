@@ -8,16 +8,16 @@ without RETURNING, if any argument is jsonb.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Literal
 
 import msgspec
 
+from frontend.builtin.procs import procs_by_name, signature_of
 from frontend.errors import SqlError
 from frontend.sql.binder.calls import bind_any_call
 from frontend.sql.binder.coercion import coerce, coerce_to, unknown_to_text
-from frontend.sql.binder.expressions import bind, binds
+from frontend.sql.binder.expressions import bind, bind_subquery, binds
 from frontend.sql.binder.operations import call_by_name
-from frontend.sql.binder.statement import Query, StatementBinding
+from frontend.sql.binder.statement import Query, StatementBinding, reference
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
 from frontend.types import oids
@@ -31,34 +31,54 @@ def bind_constructor(query: Query, node: ast.JsonConstructor) -> logical.Express
     binary = False
     if node.returning is not None:
         target, typmod = query.binding.types.resolve(node.returning, query.binding.search_path)
+        check_result_encoding(node.format, target)
         if target not in (oids.JSON, oids.JSONB):
             inner = msgspec.structs.replace(node, returning=None)
-            if target == oids.BYTEA:
+            if target == oids.BYTEA or query.binding.types.category(target) == "S":
                 return as_text_type(query.binding, bind(query, inner), target, typmod)
             return bind(query, ast.Cast(inner, msgspec.structs.replace(node.returning, position=0)))
         binary = target == oids.JSONB
 
     if node.kind in _AGGREGATES:
         return _bind_aggregate(query, node, binary)
-
-    # JSON_ARRAY(SELECT …) is built from the elements of ARRAY(SELECT …).
-    kind: Literal["elements", "array", "object"]
     if node.query is not None:
-        kind = "elements"
-        arguments = [bind(query, ast.SubqueryExpression("array", node.query, position=node.position))]
-    else:
-        kind = "array" if node.kind == "json_array" else "object"
-        arguments = [unknown_to_text(query.binding, bind(query, item)) for item in node.arguments]
+        return _bind_array_of_query(query, node, node.query, binary)
+
+    arguments = [unknown_to_text(query.binding, bind(query, item)) for item in node.arguments]
     if node.returning is None:  # Without RETURNING, one jsonb argument makes the result jsonb.
         binary = any(item.type == oids.JSONB for item in arguments)
     return logical.JsonBuild(
         type=oids.JSONB if binary else oids.JSON,
-        kind=kind,
+        kind="array" if node.kind == "json_array" else "object",
         arguments=tuple(arguments),
         absent_on_null=node.absent_on_null,
         unique_keys=node.unique_keys,
         position=node.position,
     )
+
+
+def _bind_array_of_query(
+    query: Query, node: ast.JsonConstructor, source: ast.Select, binary: bool
+) -> logical.Expression:
+    """Bind JSON_ARRAY(SELECT …) as a subquery that applies JSON_ARRAYAGG to the rows of `source`."""
+    rows = bind_subquery(query, ast.SubqueryExpression("scalar", source, position=node.position))
+    assert isinstance(rows, logical.ScalarSubquery)
+    binary = binary or (node.returning is None and rows.type == oids.JSONB)
+
+    (proc,) = procs_by_name("jsonb_agg_strict" if binary else "json_agg_strict")
+    item = reference(rows.plan.columns[0])
+    call = logical.AggregateCall(
+        proc_oid=proc.oid, signature=signature_of(proc), arguments=(item,), type=proc.result_type
+    )
+    column = query.new_column(node.kind, logical.Constant(type=call.type, value=None))
+    plan = logical.Aggregate(columns=(column,), input=rows.plan, keys=(), aggregates=(call,))
+    return logical.ScalarSubquery(type=call.type, plan=plan, position=node.position)
+
+
+def check_result_encoding(clause: ast.JsonFormatClause | None, target: int) -> None:
+    """Raise 0A000 if the FORMAT JSON clause of RETURNING has an encoding, and the type is not bytea."""
+    if clause is not None and clause.has_encoding and target != oids.BYTEA:
+        raise SqlError("0A000", "cannot set JSON encoding for non-bytea output types", position=clause.position)
 
 
 def as_text_type(
@@ -74,9 +94,9 @@ def as_text_type(
     return converted
 
 
-def _document(query: Query, node: ast.Expression) -> logical.Expression:
-    """Bind a value that will be parsed as JSON, decoding bytea as UTF-8 text."""
-    value = unknown_to_text(query.binding, bind(query, node))
+def _document(query: Query, value: logical.Expression) -> logical.Expression:
+    """Prepare a value that will be parsed as JSON, decoding bytea as UTF-8 text."""
+    value = unknown_to_text(query.binding, value)
     if value.type != oids.BYTEA:
         return value
     utf8 = logical.Constant(type=oids.NAME, value="UTF8")
@@ -96,15 +116,18 @@ def _bind_aggregate(query: Query, node: ast.JsonConstructor, binary: bool) -> lo
     )
 
     def as_arguments(given: Sequence[int]) -> str:
-        return f"jsonb_{name}" if oids.JSONB in given else f"json_{name}"
+        return f"jsonb_{name}" if binary or (node.returning is None and oids.JSONB in given) else f"json_{name}"
 
-    return bind_any_call(query, call, as_arguments if node.returning is None else None)
+    return bind_any_call(query, call, as_arguments)
 
 
 @binds(ast.JsonFormat)
 def bind_format(query: Query, node: ast.JsonFormat) -> logical.Expression:
     """Bind `value FORMAT JSON`, which declares that a string already contains a JSON document."""
-    value = _document(query, node.operand)
+    value = bind(query, node.operand)
+    if node.has_encoding and value.type != oids.BYTEA:
+        raise SqlError("42804", "JSON ENCODING clause is only allowed for bytea input type", position=node.position)
+    value = _document(query, value)
     if value.type in (oids.JSON, oids.JSONB):
         return value
     converted = coerce_to(query.binding, value, oids.JSON, -1, "e") if value.type in oids.STRING_TYPES else None
@@ -120,7 +143,7 @@ def bind_format(query: Query, node: ast.JsonFormat) -> logical.Expression:
 @binds(ast.JsonTest)
 def bind_is_json(query: Query, node: ast.JsonTest) -> logical.Expression:
     """Bind `value IS JSON` for a string, bytea, json or jsonb value."""
-    value = _document(query, node.operand)
+    value = _document(query, bind(query, node.operand))
     if value.type not in oids.STRING_TYPES and value.type not in (oids.JSON, oids.JSONB):
         raise SqlError("42804", f"cannot use type {query.binding.types.name(value.type)} in IS JSON predicate")
     test = logical.JsonTest(

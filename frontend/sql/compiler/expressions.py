@@ -570,7 +570,7 @@ class Expressions:
         build = partial(BUILDERS[expression.kind], types, binary, expression.absent_on_null, expression.unique_keys)
         call = self.guarded_call(build, costs.linear, expression.arguments, takes_context=True, is_strict=False)
         codes = [self.code(argument, scope) for argument in expression.arguments]
-        return Binding(call(codes), expression.kind == "elements")
+        return Binding(call(codes), False)
 
     def json_query(self, call: logical.JsonQuery | logical.JsonTable, scope: Scope) -> Binding:
         """Return the binding of an SQL/JSON query function's value, or of an iterator over the rows of JSON_TABLE."""

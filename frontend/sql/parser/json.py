@@ -61,7 +61,7 @@ class JsonParser(FunctionParser):
             result.unique_keys = self.unique_keys()
         if self.accept("returning"):
             result.returning = self.type_name()
-            self.json_format()
+            result.format = self.json_format()
         self.expect(")")
         if kind in ("json_objectagg", "json_arrayagg"):
             after = self.call_suffix(FunctionCall([kind], position=position))
@@ -85,18 +85,20 @@ class JsonParser(FunctionParser):
 
     def json_value(self) -> Expression:
         value = self.expression()
-        position = self.position
-        return ast.JsonFormat(value, position=position) if self.json_format() else value
+        clause = self.json_format()
+        return value if clause is None else ast.JsonFormat(value, clause.has_encoding, position=clause.position)
 
-    def json_format(self) -> bool:
-        """Consume an optional `FORMAT JSON [ENCODING UTF8]` and return whether it was present.
+    def json_format(self) -> ast.JsonFormatClause | None:
+        """Parse `FORMAT JSON [ENCODING UTF8]`, or return None if it does not follow.
 
         Raise 0A000 for UTF16 and UTF32, and 22023 for an unknown encoding.
         """
         if self.type != "format":
-            return False
+            return None
+        clause = ast.JsonFormatClause(position=self.position)
         self.expect("format", "json")
         if self.accept("encoding"):
+            clause.has_encoding = True
             position = self.position
             name = self.name()
             if name.lower() not in ("utf8", "utf16", "utf32"):
@@ -108,7 +110,7 @@ class JsonParser(FunctionParser):
                     hint="Only UTF8 JSON encoding is supported.",
                     position=position,
                 )
-        return True
+        return clause
 
     def json_nulls(self, node: ast.JsonConstructor) -> bool:
         """Parse an optional `{NULL | ABSENT} ON NULL` and return whether NULLs are omitted.
@@ -142,9 +144,8 @@ class JsonParser(FunctionParser):
             raise self.error()
 
         # FORMAT JSON after the document has ended the ordinary argument list, so the path may still be to come.
-        start = self.position
-        if len(arguments) == 1 and self.json_format():
-            arguments = [ast.JsonFormat(arguments[0], position=start)]
+        if len(arguments) == 1 and (clause := self.json_format()) is not None:
+            arguments = [ast.JsonFormat(arguments[0], clause.has_encoding, position=clause.position)]
             if _ARGUMENT_COUNTS[kind] == 2:
                 self.expect(",")
                 arguments.append(self.expression())
@@ -182,9 +183,7 @@ class JsonParser(FunctionParser):
     def json_result_type(self, clauses: ast.JsonClauses) -> None:
         """Parse `type [FORMAT JSON]` into `clauses`."""
         clauses.returning = self.type_name()
-        position = self.position
-        if self.json_format():
-            clauses.format = ast.Node(position=position)
+        clauses.format = self.json_format()
 
     def json_wrapper_and_quotes(self, clauses: ast.JsonClauses) -> None:
         """Parse the optional WRAPPER and QUOTES clauses into `clauses`."""

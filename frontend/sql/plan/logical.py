@@ -161,11 +161,10 @@ class Not(Expression):
 class JsonBuild(Expression):
     """A JSON constructor. `type` is json or jsonb.
 
-    The kind "object" builds an object from alternating keys and values, and "array" builds an array from values. The
-    kind "elements" builds a JSON array from the elements of an SQL array (NULL if there are none).
+    The kind "object" builds an object from alternating keys and values, and "array" builds an array from values.
     """
 
-    kind: Literal["object", "array", "elements"]
+    kind: Literal["object", "array"]
     arguments: tuple[Expression, ...]
     absent_on_null: bool
     unique_keys: bool

@@ -1,5 +1,5 @@
 SELECT json_object('a': 1, 'b' VALUE NULL, 'c': 'x'), json_object(), json_object(RETURNING jsonb), json_object(RETURNING text), json_object('a': 1 RETURNING text);
-SELECT json_object('a': 1, 'b': NULL ABSENT ON NULL), json_object('a': 1, 'b': NULL NULL ON NULL), json_object('a': 1, 'a': 2), json_object('a': 1 RETURNING jsonb), json_object('a': 1 RETURNING varchar(3));
+SELECT json_object('a': 1, 'b': NULL ABSENT ON NULL), json_object('a': 1, 'b': NULL NULL ON NULL), json_object('a': 1, 'a': 2), json_object('a': 1 RETURNING jsonb), json_object('a': 1 RETURNING varchar(9));
 SELECT json_object('a': 1, 'a': 2 WITH UNIQUE KEYS);
 SELECT json_object('a': 1, 'a': 2 WITH UNIQUE RETURNING jsonb);
 SELECT json_object('a': NULL, 'a': 2 ABSENT ON NULL WITH UNIQUE);

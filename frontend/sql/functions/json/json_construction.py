@@ -263,22 +263,7 @@ def build_array(
     return "[" + joined(", ", items) + "]"
 
 
-def build_elements(
-    types: tuple[int, ...], binary: bool, absent: bool, unique: bool, context: Context, array: list[Any]
-) -> str | None:
-    """Implement JSON_ARRAY(query), given the query's results in `array`. Return NULL if there are none."""
-    if not array:
-        return None
-    # ARRAY(query) over an array column adds a dimension, so that its items are arrays of the same type.
-    item_type = types[0] if isinstance(array[0], list) else type_by_oid(types[0]).element
-    return build_array((item_type,) * len(array), binary, absent, unique, context, *array)
-
-
-BUILDERS: dict[str, Callable[..., str | None]] = {
-    "object": build_object,
-    "array": build_array,
-    "elements": build_elements,
-}
+BUILDERS: dict[str, Callable[..., str]] = {"object": build_object, "array": build_array}
 """The implementation of each kind of `logical.JsonBuild`."""
 
 

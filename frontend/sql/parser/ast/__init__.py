@@ -82,6 +82,7 @@ from frontend.sql.parser.ast.expressions import (
     JsonColumn,
     JsonConstructor,
     JsonFormat,
+    JsonFormatClause,
     JsonFunction,
     JsonTable,
     JsonTest,
@@ -249,7 +250,7 @@ __all__ = [
     "Execute", "Explain", "Expression", "Fetch", "FieldSelection", "ForeignKey", "Frame", "FrameBound",
     "FrameBoundKind", "FromItem", "FunctionCall", "FunctionItem", "FunctionItemCall", "FunctionSignature", "Grant",
     "GrantRole", "Grouping", "GroupingSet", "IamGrant", "In", "Index", "IndexElement", "Insert", "InsertColumn",
-    "IntoTable", "IsTest", "JoinItem", "JsonConstructor", "JsonFormat", "JsonTest",
+    "IntoTable", "IsTest", "JoinItem", "JsonConstructor", "JsonFormat", "JsonFormatClause", "JsonTest",
     "RowAlias",
 
     "JSON_FUNCTIONS", "JsonBehavior", "JsonClauses", "JsonColumn", "JsonFunction", "JsonTable", "JsonVariable",

@@ -171,10 +171,17 @@ class IsTest(Expression):
     other: Expression | None = None
 
 
+class JsonFormatClause(Node):
+    """FORMAT JSON. `has_encoding` means that ENCODING UTF8 follows, which only bytea may have."""
+
+    has_encoding: bool = False
+
+
 class JsonFormat(Expression):
     """`operand FORMAT JSON` in a JSON constructor: the operand is already JSON text."""
 
     operand: Expression
+    has_encoding: bool = False
 
 
 class JsonConstructor(Expression):
@@ -189,6 +196,7 @@ class JsonConstructor(Expression):
     absent_on_null: bool = False
     unique_keys: bool = False
     returning: TypeName | None = None
+    format: JsonFormatClause | None = None  # after the type of RETURNING
     order_by: list[SortItem] = []
     filter: Expression | None = None
     over: WindowDefinition | None = None
@@ -213,7 +221,7 @@ class JsonClauses(Node):
     """
 
     returning: TypeName | None = None
-    format: Node | None = None
+    format: JsonFormatClause | None = None
     wrapper: Literal["without", "conditional", "unconditional"] | None = None
     quotes: Literal["keep", "omit"] | None = None
     on_empty: JsonBehavior | None = None
