@@ -20,7 +20,7 @@ from frontend.sql.ddl.table_parts.columns import DefinedColumn
 from frontend.transaction.transaction import make_readable
 from storage.catalog.catalog import Catalog
 from storage.catalog.objects import Column, Constraint, Index, Relation, Table
-from storage.catalog.partitions import all_parents, column_numbers, partitions_of
+from storage.catalog.partitions import all_parents, column_numbers, partitions_of, subtree
 
 
 def column_copy(column: Column, number: int) -> Column:
@@ -110,6 +110,13 @@ def inherit_all(environment: DdlEnvironment, parent_oid: int, child_oid: int, *,
     for constraint in parent.constraints:
         if constraint.kind in "cf":
             yield from _inherit_constraint(environment, parent, constraint, child_oid, fresh)
+
+    # As in PostgreSQL, the rows must also meet a foreign key that is NOT VALID, unless their table had it already.
+    for before in () if fresh else subtree(catalog, catalog.table(child_oid)):
+        table, known = environment.draft.catalog.table(before.oid), {each.oid for each in before.constraints}
+        for key in table.constraints:
+            if key.kind == "f" and key.enforced and not key.validated and key.oid not in known:
+                yield from table_rewrite.validate_foreign_key(environment, table, key)
 
 
 def inherit_not_null(environment: DdlEnvironment, parent: Table, child_oid: int) -> Work:
@@ -319,9 +326,9 @@ def _inherit_constraint(
 ) -> Work:
     draft = environment.draft
     child = draft.catalog.table(child_oid)
-    wanted = replace(
-        constraint_copy(parent, constraint, child), validated=constraint.validated or (fresh and constraint.enforced)
-    )
+    wanted = constraint_copy(parent, constraint, child)
+    if fresh and wanted.kind == "c":
+        wanted = replace(wanted, validated=wanted.enforced)
     if child.inherits and (same := next((each for each in child.constraints if each.name == wanted.name), None)):
         constraints.merge_check(environment, child, same, wanted)
         return
@@ -329,6 +336,8 @@ def _inherit_constraint(
     if found is not None:
         no_inherit = found.kind == "f" and child.partition_key is None  # An attached key keeps its connoinherit.
         draft.put(constraints.with_replaced(child, replace(found, parent=constraint.oid, no_inherit=no_inherit)))
+        if wanted.validated and not found.validated:
+            yield from _validate_attached_key(environment, child_oid, found.oid)
         return
     name = wanted.name
     if any(each.name == name for each in child.constraints):
@@ -345,6 +354,18 @@ def _inherit_constraint(
     yield from to_partitions(environment, child_oid, copy)
 
 
+def _validate_attached_key(environment: DdlEnvironment, table_oid: int, key_oid: int) -> Work:
+    """Validate a partition's own foreign key, and its copies, because it now serves for a valid one (23503)."""
+    draft = environment.draft
+    table = draft.catalog.table(table_oid)
+    key = next(each for each in table.constraints if each.oid == key_oid)
+    draft.put(table := constraints.with_validated(table, key))
+    yield from constraints.begin_enforcing(environment, table, key, validates=True)
+    for child in partitions_of(draft.catalog, table):
+        for copy in [each for each in child.constraints if each.parent == key_oid and not each.validated]:
+            yield from _validate_attached_key(environment, child.oid, copy.oid)
+
+
 def _equivalent_constraint(catalog: Catalog, child: Table, wanted: Constraint) -> Constraint | None:
     """Return the partition's own constraint that can serve as `wanted`. Checks are matched by name."""
     for found in child.constraints:
@@ -358,10 +379,15 @@ def _equivalent_constraint(catalog: Catalog, child: Table, wanted: Constraint) -
                 parent=wanted.parent,
                 no_inherit=False,
                 is_detached_copy=wanted.is_detached_copy,
-                validated=found.validated and wanted.validated,  # A valid key can serve for one that is NOT VALID.
+                validated=wanted.validated,
+                enforced=wanted.enforced,
             )
-            if not found.parent and same == wanted:
-                return found
+            if found.parent or same != wanted:
+                continue
+            if found.enforced != wanted.enforced:
+                message = f'constraint "{wanted.name}" enforceability conflicts with constraint "{found.name}"'
+                raise SqlError("42P17", f'{message} on relation "{child.name}"')
+            return found
         elif found.name == wanted.name:
             conflict = f'constraint "{found.name}" conflicts with %s constraint on child table "{child.name}"'
             if not constraints.is_same_check(catalog, child, found, wanted):
