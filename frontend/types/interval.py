@@ -211,7 +211,9 @@ def _parse_units(body: str, fields_range: int, style: str) -> Interval:
         kind, field = fields[index]
         if kind == "word":
             unit = "ago" if field == "ago" else _UNITS.get(field[:_TOKEN_LENGTH_MAX])
-            if unit is None:
+            # A unit needs a number before it, and "ago" must be the last word.
+            has_number = index > 0 and fields[index - 1][0] != "word"
+            if unit is None or not (index == len(fields) - 1 if unit == "ago" else has_number):
                 raise _FormatError
             ago = ago or unit == "ago"
             continue
@@ -495,6 +497,8 @@ def interval_typmod(value: Interval, typmod: int, explicit: bool) -> Interval:
         microseconds -= _divide(microseconds, MICROSECONDS_PER_MINUTE)[1]
     if precision < 6:
         microseconds = round_microseconds(microseconds, precision)
+        if not -(2**63) <= microseconds < 2**63:
+            raise interval_out_of_range()
     return Interval(months, days, microseconds)
 
 

@@ -32,3 +32,12 @@ SET IntervalStyle = iso_8601;
 SELECT array_agg(span ORDER BY span) FROM spans;
 SET TimeZone = 'Asia/Tokyo';
 SELECT timestamptz '2024-01-01 00:00+00' AT LOCAL, timestamp '2024-01-01' AT LOCAL AT TIME ZONE 'UTC' AS b, timetz '10:00+00' AT LOCAL AS c;
+-- Other changes to intervals since PostgreSQL 16
+SELECT extract(week FROM i) w, date_part('week', i) p, extract(quarter FROM i) q FROM unnest('{20 days, -20 days, 400 hours, -1 mon, -7 mons, -2 years, 11 mons, infinity}'::interval[]) i;
+SELECT interval '3 hours ago ago';
+SELECT interval '1 year ago 2 days';
+SELECT interval 'ago 2 days';
+SELECT interval 'day 3 hours';
+SELECT interval '3 days hours';
+SELECT interval '1 day 02:00 ago', interval '02:00 hours', interval '1-2 years';
+SELECT interval '9223372036854775000 microseconds'::interval(1);

@@ -92,7 +92,7 @@ INTERVALS = [
     "1d2h3m4s", "1y 2mons", "365 days", "1000000 hours", "2147483647 days", "2147483648 days", "178956970 years",
     "178956971 years", "2562047788 hours", "2562047789 hours", "1 day 24:00:00", "100:00:00", "00:60:00", "00:00:60",
     "00:00:61", "12:34.5", "1:2:3.4567891", "0", "-0.5 days", "0.1 months", "0.7 months", "1e3 seconds",
-    "1.23456789 seconds", "1 year ago 2 days", "1 sec", "1 s", "5 min", "5 hr", "7 yrs", "3 decs", "1 mon",
+    "1.23456789 seconds", "1 sec", "1 s", "5 min", "5 hr", "7 yrs", "3 decs", "1 mon",
     "-1 days", "- 1 day", "+1 day", "1 days 1 sec ago", "-1 days +02:03:00", "1 mon -1 days",
     "10 years 11 mons 30 days 23:59:59.999999", "0.5 seconds", "-0.000001 seconds", ".5 day", "1. day",
     "4 years 5 months 6 days", "1 year 1 year", "3 days 5", "2 3:4", "0.9999999 seconds", "1.1 centuries",
