@@ -16,7 +16,7 @@ from frontend.sql.binder.collations import CONFLICT
 from frontend.sql.binder.types import POLYMORPHIC, Types
 from frontend.sql.ddl.environment import DdlEnvironment
 from frontend.sql.ddl.stored import expressions
-from frontend.sql.ddl.table_parts.not_null import with_flag
+from frontend.sql.ddl.table_parts.not_null import require_one_name, with_flag
 from frontend.sql.ddl.table_parts.sequences import SERIAL_TYPES, next_value_expression, owned_sequence
 from frontend.sql.parser import ast
 from frontend.sql.plan import logical
@@ -205,6 +205,7 @@ def define_column(
                 if constraint.no_inherit:
                     constraints.append(_of_column(constraint, node.name))
                 else:
+                    require_one_name(column.not_null_name, constraint.name)
                     column = with_flag(column, constraint.name)
             case "default":
                 if has_default or serial:

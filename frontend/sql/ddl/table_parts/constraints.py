@@ -160,6 +160,7 @@ def choose_name(environment: DdlEnvironment, table: Table, addition: str | None,
 
 
 def _add_key(environment: DdlEnvironment, table: Table, node: ast.Constraint, fresh: bool) -> Work:
+    """Add a primary key or unique constraint. With USING INDEX it adopts that index, and otherwise builds its own."""
     primary = node.kind == "primary key"
     if primary and node.deferrable:
         raise unsupported("DEFERRABLE PRIMARY KEY", position=node.position)
@@ -172,7 +173,11 @@ def _add_key(environment: DdlEnvironment, table: Table, node: ast.Constraint, fr
             raise SqlError("0A000", "ALTER TABLE / ADD CONSTRAINT USING INDEX is not supported on partitioned tables")
         yield from _adopt_index(environment, table, node, primary)
         return
+
+    # A primary key makes its columns NOT NULL, but does not validate such a constraint that they already have.
     columns = _key_columns(table, node)
+    if primary:
+        not_null.require_valid_for_key(table, columns)
     constraint_oid = environment.draft.new_oid(table.oid)
     index = indexes.index_record(
         environment,
@@ -377,10 +382,18 @@ def _add_not_null(environment: DdlEnvironment, table: Table, node: ast.Constrain
     """Add NOT NULL to a new table, or one that is NOT VALID or NO INHERIT to any. A column has only one."""
     column = names.require_column(table, node.columns[0])
     check = not_null.check_of(table, column)
-    if check is not None and check.no_inherit != node.no_inherit:
-        raise not_null.conflict(table, check.name)
-    if node.no_inherit and column.not_null:
-        raise not_null.conflict(table, column.not_null_name or names.object_name(table.name, column.name, "not_null"))
+    is_inherited = bool(table.parent or table.inherits)
+    if (column.not_null and node.no_inherit) or (check is not None and check.no_inherit != node.no_inherit):
+        if fresh and not is_inherited:
+            message = f'conflicting NO INHERIT declaration for not-null constraint on column "{column.name}"'
+            raise SqlError("42601", message)
+        raise not_null.conflict(table, not_null.name_of(table, column) if check is None else check.name)
+
+    # A new child's name for the constraint replaces that of its parent.
+    if fresh and not is_inherited:
+        not_null.require_one_name(column.not_null_name if check is None else check.name, node.name)
+    elif fresh and column.not_null and node.name:
+        column = msgspec.structs.replace(column, not_null_name=node.name)
 
     if column.not_null or (fresh and not node.no_inherit):
         environment.draft.put(with_column(table, not_null.with_flag(column, node.name)))

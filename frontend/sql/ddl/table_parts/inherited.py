@@ -77,6 +77,12 @@ def require_columns_and_checks(catalog: Catalog, parent: Table, child: Table) ->
             raise SqlError("42804", f"child table is missing {column}")
         require_same_type(wanted, child, found)
         if wanted.not_null and not found.not_null:
+            if (own_check := not_null.check_of(child, found)) is not None:
+                kind = "non-inherited" if own_check.no_inherit else "NOT VALID"
+                message = (
+                    f'constraint "{own_check.name}" conflicts with {kind} constraint on child table "{child.name}"'
+                )
+                raise SqlError("42P17", message)
             raise SqlError("42804", f"{column} in child table must be marked NOT NULL")
         if wanted.generated != found.generated:
             raise SqlError("42804", f"{column} in child table must {'not ' * found.generated}be a generated column")
@@ -329,6 +335,8 @@ def _inherit_constraint(
     wanted = constraint_copy(parent, constraint, child)
     if fresh and wanted.kind == "c":
         wanted = replace(wanted, validated=wanted.enforced)
+    elif wanted.is_not_null and child.columns[wanted.columns[0] - 1].not_null:
+        wanted, fresh = replace(wanted, validated=True), True  # The rows need no check.
     if child.inherits and (same := next((each for each in child.constraints if each.name == wanted.name), None)):
         constraints.merge_check(environment, child, same, wanted)
         return
@@ -366,8 +374,15 @@ def _validate_attached_key(environment: DdlEnvironment, table_oid: int, key_oid:
             yield from _validate_attached_key(environment, child.oid, copy.oid)
 
 
+def _is_same_not_null(found: Constraint, wanted: Constraint) -> bool:
+    return found.is_not_null and wanted.is_not_null and found.columns == wanted.columns
+
+
 def _equivalent_constraint(catalog: Catalog, child: Table, wanted: Constraint) -> Constraint | None:
-    """Return the partition's own constraint that can serve as `wanted`. Checks are matched by name."""
+    """Return the partition's own constraint that can serve as `wanted`. Checks are matched by name.
+
+    In a partition, a NOT NULL check is matched by its column.
+    """
     for found in child.constraints:
         if wanted.kind == "f":
             same = replace(
@@ -388,7 +403,7 @@ def _equivalent_constraint(catalog: Catalog, child: Table, wanted: Constraint) -
                 message = f'constraint "{wanted.name}" enforceability conflicts with constraint "{found.name}"'
                 raise SqlError("42P17", f'{message} on relation "{child.name}"')
             return found
-        elif found.name == wanted.name:
+        elif found.name == wanted.name or (child.parent and _is_same_not_null(found, wanted)):
             conflict = f'constraint "{found.name}" conflicts with %s constraint on child table "{child.name}"'
             if not constraints.is_same_check(catalog, child, found, wanted):
                 message = f'child table "{child.name}" has different definition for check constraint "{found.name}"'

@@ -10,6 +10,9 @@ checks whose definition is NOT NULL, so that pg_dump writes them although it tak
 
 from __future__ import annotations
 
+from collections import Counter
+from collections.abc import Iterable
+
 from msgspec.structs import replace
 
 from frontend.builtin.keywords import quote_identifier
@@ -21,6 +24,8 @@ from frontend.sql.parser import ast
 from frontend.sql.parser.statements import parse_expression
 from storage.catalog.objects import Column, Constraint, Table
 from storage.catalog.partitions import inherited_from, with_descendants
+
+_VALIDATE_HINT = "You might need to validate it using ALTER TABLE ... VALIDATE CONSTRAINT."
 
 
 def column_named(table: Table, name: str, *, is_generated_too: bool = True) -> Column | None:
@@ -36,6 +41,11 @@ def column_named(table: Table, name: str, *, is_generated_too: bool = True) -> C
         if name == (column.not_null_name or generated):
             return column
     return None
+
+
+def name_of(table: Table, column: Column) -> str:
+    """Return the given or generated name of the NOT NULL constraint that `Column.not_null` stands for."""
+    return column.not_null_name or names.object_name(table.name, column.name, "not_null")
 
 
 def check_of(table: Table, column: Column) -> Constraint | None:
@@ -65,18 +75,76 @@ def conflict(table: Table, name: str) -> SqlError:
     return SqlError("55000", message, hint="Drop the constraint, and add it again.")
 
 
+def require_compatible(table: Table, node: ast.Constraint) -> None:
+    """Raise 55000 unless the NOT NULL constraint that a column may already have can serve as the one to be added."""
+    column = names.require_column(table, node.columns[0])
+    check = None if column.not_null else check_of(table, column)
+    if check is None and not column.not_null:
+        return
+    name = name_of(table, column) if check is None else check.name
+    if node.no_inherit != (check is not None and check.no_inherit):
+        raise conflict(table, name)
+    if check is not None and not check.validated and not node.not_valid:
+        message = f'incompatible NOT VALID constraint "{name}" on relation "{table.name}"'
+        raise SqlError("55000", message, hint=_VALIDATE_HINT)
+
+    # An inherited constraint without a given name has the parent's generated one in PostgreSQL, and so in its dumps.
+    if node.name not in (None, name) and not (table.parent or table.inherits):
+        message = f'cannot create not-null constraint "{node.name}" on column "{column.name}" of table "{table.name}"'
+        raise SqlError("55000", message, detail=f'A not-null constraint named "{name}" already exists for this column.')
+
+
+def require_valid_for_key(table: Table, columns: Iterable[Column]) -> None:
+    """Raise 55000 if a column of a new primary key has a NOT NULL constraint that is NOT VALID."""
+    for column in columns:
+        if not column.not_null and (check := check_of(table, column)) is not None and not check.validated:
+            subject = f'The constraint "{check.name}" on column "{column.name}" of table "{table.name}"'
+            detail = f"{subject}, marked NOT VALID, is incompatible with a primary key."
+            message = f'cannot create primary key on column "{column.name}"'
+            raise SqlError("55000", message, detail=detail, hint=_VALIDATE_HINT)
+
+
+def require_one_name(first: str | None, second: str | None) -> None:
+    """Raise 42601 if a statement gives two names to the NOT NULL constraint of one column."""
+    if first and second and first != second:
+        raise SqlError("42601", f'conflicting not-null constraint names "{first}" and "{second}"')
+
+
+def require_distinct_names(table: Table, given: Iterable[str | None]) -> None:
+    """Raise 42710 if one of the names that a statement has given belongs to a NOT NULL and to another constraint."""
+    # A column can have both forms of NOT NULL under one name, which count once.
+    of_columns = {(each.not_null_name, each.number) for each in table.columns if not each.dropped}
+    of_columns |= {(each.name, each.columns[0]) for each in table.constraints if each.is_not_null}
+    counts = Counter([name for name, _ in of_columns])
+    counts.update({each.name for each in table.all_constraints if not each.is_not_null})
+    for name in filter(None, given):
+        if counts[name] > 1:
+            raise SqlError("42710", f'constraint "{name}" for relation "{table.name}" already exists')
+
+
+def given_names(elements: Iterable[ast.Node | None]) -> list[str | None]:
+    """Return the names of the constraints among the elements of a statement, including those in column definitions."""
+    parts = [
+        part for each in elements for part in (each.constraints if isinstance(each, ast.ColumnDefinition) else [each])
+    ]
+    return [each.name for each in parts if isinstance(each, ast.Constraint)]
+
+
 def as_stored(environment: DdlEnvironment, oid: int, action: ast.AlterTableAction) -> ast.AlterTableAction:
     """Translate an action on a NOT NULL constraint into the one for the form in which it is stored.
 
-    Return other actions as they are. SET NOT NULL gets the name of the constraint in `value`.
+    Return other actions as they are. SET NOT NULL gets the name of the constraint in `value`. Raise 55000 for a new
+    constraint that conflicts with the one that the column has.
     """
     table, added = environment.draft.catalog.objects[oid], action.constraint
     if not isinstance(table, Table):
         return action
     make = ast.AlterTableAction
     match action.kind:
-        case "add constraint" if added and added.kind == "not null" and not (added.not_valid or added.no_inherit):
-            return make("set not null", added.columns[0], value=added.name or "")
+        case "add constraint" if added and added.kind == "not null":
+            require_compatible(table, added)
+            if not (added.not_valid or added.no_inherit):
+                return make("set not null", added.columns[0], value=added.name or "")
         case "drop not null":
             column = names.find_column(table, action.name or "")
             if column is not None and not column.not_null and (check := check_of(table, column)) is not None:
@@ -90,19 +158,37 @@ def as_stored(environment: DdlEnvironment, oid: int, action: ast.AlterTableActio
 
 
 def move_to_columns(environment: DdlEnvironment, oid: int) -> None:
-    """Replace the table's NOT NULL checks that have become valid in all its descendants with `Column.not_null`."""
+    """Replace the NOT NULL checks of a table and its descendants with `Column.not_null`, where no row has a NULL."""
+    catalog = environment.draft.catalog
+    for table in with_descendants(catalog, catalog.table(oid)):
+        _move_checks_of(environment, table.oid)
+
+
+def _copy_in(table: Table, column: Column, check: Constraint) -> Constraint:
+    """Return a descendant's copy of a NOT NULL check. Only that of a partition can have another name."""
+    copy = check_of(table, column) if table.parent else None
+    return copy or names.require_constraint(table, check.name)
+
+
+def _move_checks_of(environment: DdlEnvironment, oid: int) -> None:
+    """Move the table's NOT NULL checks that have become valid in all its descendants to the columns."""
     draft = environment.draft
     table = draft.catalog.table(oid)
     for check in [each for each in table.constraints if each.is_not_null and not each.no_inherit]:
         name = table.columns[check.columns[0] - 1].name
         tree = with_descendants(draft.catalog, draft.catalog.table(oid))
-        found = [(each, names.require_column(each, name), names.require_constraint(each, check.name)) for each in tree]
+        columns = [(each, names.require_column(each, name)) for each in tree]
+        found = [(each, column, _copy_in(each, column, check)) for each, column in columns]
 
         # A copy must stay as long as a parent outside this tree has the check.
         inside = {each.oid for each in tree}
         parents = {parent.oid for each, _, copy in found for parent in inherited_from(draft.catalog, each, copy)}
         if parents <= inside and all(copy.validated or column.not_null for _, column, copy in found):
             for each, column, copy in found:
-                marked = replace(with_flag(column, copy.name), not_null_comment=column.not_null_comment or copy.comment)
+                # An inheritance child can have a check of its own next to the copy, and keeps that name.
+                own = [other for other in each.constraints if other.is_not_null and other.columns == copy.columns]
+                named = next((other for other in own if other.is_local), copy)
+                marked = with_flag(column, named.name)
+                marked = replace(marked, not_null_comment=column.not_null_comment or named.comment)
                 others = tuple([other for other in each.constraints if other is not copy])
                 draft.put(with_column(replace(each, constraints=others), marked))

@@ -149,6 +149,8 @@ def alter_relation(environment: DdlEnvironment, node: ast.AlterTable) -> Steps:
             yield from apply(found.oid, action)
     if isinstance(found, Table):
         not_null.move_to_columns(environment, found.oid)
+        given = not_null.given_names([action.column or action.constraint for action in node.actions])
+        not_null.require_distinct_names(environment.draft.catalog.table(found.oid), given)
     if isinstance(found, Table) and environment.has_several and any(action.if_exists for action in node.actions):
         # Later statements rely on the object being absent, even if IF EXISTS dropped nothing.
         environment.draft.hold(found)

@@ -52,7 +52,6 @@ _NOT_WITH_ONLY = {
 }
 _NOT_WITH_ONLY_PARTITIONED = {
     "drop column": ("42P16", "cannot drop column from only the partitioned table when partitions exist"),
-    "drop not null": ("42P16", "cannot remove constraint from only the partitioned table when partitions exist"),
 }
 _NOT_ON_PARTITIONS = {"add column": ("42809", "cannot add column to a partition")}
 _NOT_ON_INHERITED = {
@@ -137,6 +136,10 @@ def _recurses(table: Table, action: Action) -> bool:
 def _keep_in_children(environment: DdlEnvironment, table: Table, action: Action) -> None:
     """Make the children's copies of a column or check their own, before ALTER TABLE ONLY drops the parent's."""
     draft, name = environment.draft, action.name or ""
+    checks = {each.oid for each in table.constraints if each.kind == "c" and each.name == name}
+    for child in partitions_of(draft.catalog, table) if action.kind == "drop constraint" else ():
+        for copy in [each for each in child.constraints if each.parent in checks]:
+            draft.put(constraints.with_replaced(child, replace(copy, parent=0)))
     for child in map(draft.catalog.table, table.children):
         if action.kind == "drop constraint":
             draft.put(constraints.with_replaced(child, replace(names.require_constraint(child, name), is_local=True)))
@@ -224,8 +227,6 @@ def _check_constraint(environment: DdlEnvironment, table: Table, action: Action,
         raise SqlError("42P16", f'cannot drop inherited constraint "{name}" of relation "{table.name}"')
     if constraint.parent and kind == "alter constraint":
         raise SqlError("55000", f'cannot alter constraint "{name}" on relation "{table.name}"')
-    if only and table.partitions and constraint.kind == "c" and kind == "drop constraint":
-        raise SqlError(*_NOT_WITH_ONLY_PARTITIONED["drop not null"])
     if (
         only
         and has_children

@@ -187,11 +187,14 @@ class _Constraints(ObjectKind):
         old = node.object or ""
         constraint = next((item for item in found.all_constraints if item.name == old), None)
         if (column := not_null.column_named(found, old)) is not None:
-            environment.draft.put(with_column(found, msgspec.structs.replace(column, not_null_name=node.new_name)))
+            renamed = with_column(found, msgspec.structs.replace(column, not_null_name=node.new_name))
+            not_null.require_distinct_names(renamed, [node.new_name])
+            environment.draft.put(renamed)
             return
         if constraint is None:
             raise SqlError("42704", f'constraint "{old}" for table "{found.name}" does not exist')
-        if any(item.name == node.new_name for item in found.all_constraints):
+        is_taken = not_null.column_named(found, node.new_name, is_generated_too=False) is not None
+        if is_taken or any(item.name == node.new_name for item in found.all_constraints):
             raise SqlError("42710", f'constraint "{node.new_name}" for relation "{found.name}" already exists')
 
         # A constraint trigger shares the names of the constraints, but is stored with the triggers.

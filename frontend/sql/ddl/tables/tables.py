@@ -180,6 +180,7 @@ def _define(environment: DdlEnvironment, table: Table, node: ast.CreateTable) ->
     for item in references:
         yield from constraints.add_constraint(environment, table.oid, item, fresh=True)
     not_null.move_to_columns(environment, table.oid)
+    not_null.require_distinct_names(draft.catalog.table(table.oid), not_null.given_names(node.elements))
     return "CREATE TABLE"
 
 
