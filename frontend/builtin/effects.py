@@ -55,7 +55,7 @@ WITHOUT_EFFECTS = frozenset({
     # Reading the state of the node. The functions named pg_stat_get_… belong here too.
     "pg_collation_actual_version", "pg_database_collation_actual_version", "pg_describe_object", "pg_current_snapshot",
     "txid_current_snapshot",
-    "pg_identify_object", "pg_identify_object_as_address",
+    "pg_get_acl", "pg_get_sequence_data", "pg_identify_object", "pg_identify_object_as_address",
     "pg_blocking_pids", "pg_control_checkpoint", "pg_control_system", "pg_current_wal_flush_lsn",
     "pg_current_wal_insert_lsn", "pg_current_wal_lsn", "pg_database_size", "pg_hba_file_rules",
     "pg_ident_file_mappings", "pg_indexes_size", "pg_is_in_recovery", "pg_is_wal_replay_paused", "pg_jit_available",

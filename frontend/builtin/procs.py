@@ -25,7 +25,7 @@ from typing import Any
 import msgspec
 
 from frontend.builtin.extensions import EXTENSIONS, ExtensionFunction
-from frontend.builtin.newer_functions import LATER_FUNCTIONS
+from frontend.builtin.newer_functions import LATER_CASTS, LATER_FUNCTIONS
 from storage.catalog.objects import FIRST_USER_OID
 from storage.catalog.type_oids import array_of
 
@@ -228,12 +228,20 @@ def newer_procs() -> tuple[Proc, ...]:
     """Return the pg_proc entries of functions added after PostgreSQL 16."""
     procs = []
     for row in LATER_FUNCTIONS:
-        proc = _proc(ExtensionFunction(*row[1:-1]))
+        proc = _proc(ExtensionFunction(*row[1:-2], columns=row.columns))
         if row.is_variadic:
             types = proc.argument_types
             proc = msgspec.structs.replace(proc, variadic=types[0], all_argument_types=types, argument_modes=("v",))
         procs.append(proc)
     return tuple(procs)
+
+
+def newer_casts() -> Iterator[Cast]:
+    """Yield the pg_cast entries of casts added after PostgreSQL 16."""
+    functions = {proc.oid: proc for proc in newer_procs()}
+    for oid, function in LATER_CASTS.items():
+        proc = functions[function]
+        yield Cast(oid, proc.argument_types[0], proc.result_type, function, "e", "f")
 
 
 @cache
@@ -318,7 +326,8 @@ def _aggregates() -> dict[int, Aggregate]:
 
 @cache
 def _casts() -> dict[tuple[int, int], Cast]:
-    return {(cast.source, cast.target): cast for cast in (*_rows("pg_cast.json", Cast), *extension_casts())}
+    casts = (*_rows("pg_cast.json", Cast), *newer_casts(), *extension_casts())
+    return {(cast.source, cast.target): cast for cast in casts}
 
 
 @cache

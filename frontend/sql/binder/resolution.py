@@ -16,8 +16,17 @@ from dataclasses import dataclass, replace
 
 from frontend.builtin.installed_extensions import extension_operators, schema_of
 from frontend.builtin.lookup import functions_named, is_routine, written_name
-from frontend.builtin.procs import Operator, Proc, operator_named, operators_by_name, proc_by_oid, procs_by_name
-from frontend.errors import SqlError
+from frontend.builtin.newer_functions import MISSING_FUNCTIONS, later_argument_names
+from frontend.builtin.procs import (
+    Operator,
+    Proc,
+    operator_named,
+    operators_by_name,
+    proc_by_oid,
+    procs_by_name,
+    signature_of,
+)
+from frontend.errors import SqlError, unsupported
 from frontend.sql.binder.coercion import can_coerce
 from frontend.sql.binder.missing_members import refuse_missing
 from frontend.sql.binder.polymorphism import unify
@@ -420,10 +429,11 @@ def _positional_candidate(proc: Proc, count: int, variadic: bool) -> Candidate |
 
 def _named_candidate(proc: Proc, count: int, argument_names: Sequence[str], variadic: bool) -> Candidate | None:
     """Match a call in named notation: positional arguments first, then names, then defaults."""
-    if proc.argument_names is None or count > proc.argument_count or (proc.variadic and not variadic):
+    declared = proc.argument_names or later_argument_names(signature_of(proc))
+    if declared is None or count > proc.argument_count or (proc.variadic and not variadic):
         return None
     modes = proc.argument_modes or ("i",) * proc.argument_count
-    inputs = [name for name, mode in zip(proc.argument_names, modes, strict=False) if mode in "ibv"]
+    inputs = [name for name, mode in zip(declared, modes, strict=False) if mode in "ibv"]
     positional = count - len(argument_names)
     order = list(range(positional))
     for name in argument_names:
@@ -456,6 +466,8 @@ def missing_function(
 ) -> SqlError:
     """Build the 42883 error for a call that matches no function. Raise 0A000 if Boreal only lacks the function."""
     refuse_missing(binding.catalog, "function", names[-1], position)
+    if list(names[:-1]) in ([], ["pg_catalog"]) and MISSING_FUNCTIONS.fullmatch(names[-1]):
+        raise unsupported(f"function {names[-1]}", position=position)
     return SqlError(
         "42883",
         f"function {call_signature(binding, names, given, argument_names)} does not exist",

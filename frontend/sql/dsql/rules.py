@@ -17,10 +17,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from functools import cache, partial
+from functools import partial
 from typing import Any, NamedTuple
 
-from frontend.builtin.newer_functions import LATER_FUNCTIONS
+from frontend.builtin.newer_functions import NEW_NAMES
 from frontend.errors import SqlError
 from frontend.sql.binder.plpgsql_bodies import parsed_body
 from frontend.sql.binder.types import Types
@@ -155,9 +155,7 @@ _UNCONFIRMED_FUNCTIONS = (
     "lo_put", "lo_unlink",
 )  # fmt: skip
 _TEXT_SEARCH = ("to_tsvector", "to_tsquery", "plainto_tsquery", "phraseto_tsquery", "websearch_to_tsquery")
-_OVERLOADED = (
-    "random", "reverse", "pg_logical_emit_message", "min", "max", "timezone", "json_strip_nulls", "jsonb_strip_nulls",
-)  # fmt: skip
+_NEWER_FUNCTIONS = (NEW_NAMES | {*ast.JSON_FUNCTIONS, "merge_action"}) - {"json"}
 _NEWER_ARGUMENT_COUNTS = {("random", 2), ("timezone", 1), ("json_strip_nulls", 2), ("jsonb_strip_nulls", 2)}
 _NEWER_COPY_OPTIONS = ("on_error", "reject_limit", "log_verbosity")
 _IDENTITY_TYPE = "datatype {} not supported, identity column type must be bigint"
@@ -299,17 +297,11 @@ def _builtin_function(node: ast.FunctionCall) -> str:
     return node.names[-1] if node.names[:-1] in ([], ["pg_catalog"]) else ""
 
 
-@cache
-def _newer_functions() -> frozenset[str]:
-    """Return the names of the functions from later releases, except new forms of PostgreSQL 16's own."""
-    names = {function.signature.partition("(")[0] for function in LATER_FUNCTIONS}
-    names |= {*ast.JSON_FUNCTIONS, "merge_action"}
-    return frozenset(names - {"json", *_OVERLOADED})
-
-
 def _newer_function(node: ast.FunctionCall) -> str | None:
     name = _builtin_function(node)
-    return name if name in _newer_functions() or (name, len(node.arguments)) in _NEWER_ARGUMENT_COUNTS else None
+    has_names = name.startswith("regexp_") and any(isinstance(each, ast.NamedArgument) for each in node.arguments)
+    is_newer = has_names or name in _NEWER_FUNCTIONS or (name, len(node.arguments)) in _NEWER_ARGUMENT_COUNTS
+    return name if is_newer else None
 
 
 def _returned_version(node: ast.Insert | ast.Update | ast.Delete) -> str | None:

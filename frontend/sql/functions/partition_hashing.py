@@ -82,11 +82,15 @@ def _register(name: str, type_name: str, seeded: Callable[[Any, int], int]) -> N
     scalar(f"{name}({type_name})")(lambda value: (seeded(value, 0) + 2**31) % 2**32 - 2**31)
 
 
+_register("hashbool", "bool", _as_integer(oids.BOOL))
+_register("hashbytea", "bytea", _as_bytes(oids.BYTEA))
+_register("hashdate", "date", _as_integer(oids.DATE))
 _register("hashfloat4", "float4", _float)
 _register("hashfloat8", "float8", _float)
 _register("hash_numeric", "numeric", _numeric)
 _register("time_hash", "time", _as_integer(oids.TIME))
 _register("timestamp_hash", "timestamp", _as_integer(oids.TIMESTAMP))
+_register("timestamptz_hash", "timestamptz", _as_integer(oids.TIMESTAMPTZ))
 _register("uuid_hash", "uuid", _as_bytes(oids.UUID))
 
 

@@ -310,6 +310,18 @@ def pg_sequence_last_value(context: Context, oid: int) -> int | None:
     return context.system.sequence_last_value(item)
 
 
+_SequenceData = record_class((oids.INT8, oids.BOOL))
+
+
+@scalar("pg_get_sequence_data(regclass)", context=True)
+def pg_get_sequence_data(context: Context, oid: int) -> Record:
+    """Return (last_value, is_called). Both are NULL unless the relation is a sequence that the role may read."""
+    item = context.catalog.objects.get(oid)
+    if isinstance(item, Sequence) and context.principal.may_use_sequence(oid, "r"):
+        return _SequenceData(context.system.sequence_position(item))
+    return _SequenceData((None, None))
+
+
 @set_returning("pg_sequence_parameters(oid)", context=True)
 def pg_sequence_parameters(context: Context, oid: int) -> Iterator[tuple[Any, ...]]:
     item = context.catalog.objects.get(oid)
@@ -501,6 +513,28 @@ def acldefault(context: Context, kind: str, owner: int) -> list[str]:
 
 
 # ── describing objects ──────────────────────────────────────────────────────────────────────────────────────────────
+
+
+@scalar("pg_get_acl(oid,oid,int4)", context=True)
+def pg_get_acl(context: Context, class_oid: int, oid: int, part: int) -> Any:
+    """Return the ACL of the object with this address in pg_depend, or None if it has none or does not exist."""
+    is_column = class_oid == CLASS_OID and part != 0
+    if is_column or class_oid == LARGE_OBJECT_CLASS_OID:
+        relation = registry.find("pg_catalog", "pg_attribute" if is_column else "pg_largeobject_metadata")
+    else:
+        relation = registry.find_by_oid(class_oid)
+    if relation is None:
+        if class_oid or oid:
+            raise SqlError("22023", f"unrecognized class ID: {class_oid}")
+        return None
+
+    # Each of these relations has the object's OID as its first column, and at most one ACL.
+    names = [name for name, *_ in relation.columns]
+    place = next((place for place, name in enumerate(names) if name.endswith("acl")), None)
+    if place is None:
+        return None
+    rows = relation.lookup(0, oid, context)
+    return next((row[place] for row in rows if not is_column or row[names.index("attnum")] == part), None)
 
 
 @scalar("pg_describe_object(oid,oid,int4)", context=True)

@@ -19,10 +19,18 @@ _SlotAndLsn = record_class((oids.NAME, oids.PG_LSN))
 ChangeRow = tuple[int, int, bytes]
 
 
-@scalar("pg_create_logical_replication_slot(name,name,bool,bool)", context=True, blocking=True)
+@scalar(
+    "pg_create_logical_replication_slot(name,name,bool,bool)",
+    "pg_create_logical_replication_slot(name,name,bool,bool,bool)",
+    context=True,
+    blocking=True,
+)
 def pg_create_logical_replication_slot(
-    context: Context, name: str, plugin: str, is_temporary: bool, is_two_phase: bool
+    context: Context, name: str, plugin: str, is_temporary: bool, is_two_phase: bool, fails_over: bool = False
 ) -> Steps[Record]:
+    """Create a slot. `fails_over` changes nothing, because every slot that is not temporary works on all nodes."""
+    if fails_over and is_temporary:
+        raise SqlError("0A000", "cannot enable failover for a temporary replication slot")
     if is_two_phase:
         raise SqlError("0A000", "two-phase commit in a replication slot is not supported")
     return _SlotAndLsn((name, (yield from context.system.slots.create(name, plugin, temporary=is_temporary))))

@@ -43,6 +43,23 @@ def _checked_index(index: int, size: int) -> int:
     return index
 
 
+def _register_integer_casts(type_name: str, sql_name: str, size: int) -> None:
+    """Register the casts between an integer type of `size` bytes and its big-endian two's complement."""
+
+    def from_bytes(data: bytes) -> int:
+        if len(data) > size:
+            raise SqlError("22003", f"{sql_name} out of range")
+        return int.from_bytes(data, signed=len(data) == size)  # A shorter value is padded with zeros.
+
+    scalar(f"{type_name}(bytea)")(from_bytes)
+    scalar(f"bytea({type_name})")(lambda value: value.to_bytes(size, signed=True))
+
+
+_register_integer_casts("int2", "smallint", 2)
+_register_integer_casts("int4", "integer", 4)
+_register_integer_casts("int8", "bigint", 8)
+
+
 @scalar("get_byte(bytea,int4)")
 def get_byte(data: bytes, index: int) -> int:
     return data[_checked_index(index, len(data))]

@@ -76,8 +76,11 @@ def convert(source: str, target: str, literal: str) -> str | None | tuple[str, s
 def _is_left_out(source: str, target: str) -> bool:
     """Check whether a cast is excluded from the comparison.
 
-    In PostgreSQL, invalid text cast to a vector or to regtype raises unusual errors.
+    In PostgreSQL, invalid text cast to a vector or to regtype raises unusual errors. PostgreSQL 16 lacks the casts
+    between integers and bytea.
     """
+    if "bytea" in (source, target) and not {source, target}.isdisjoint(("int2", "int4", "int8")):
+        return True
     return target in ("int2vector", "oidvector", "regtype") and source in ("text", "varchar", "bpchar", "name")
 
 

@@ -1,0 +1,25 @@
+-- Functions of PostgreSQL 18 that need objects, and the argument names of the regexp functions.
+CREATE TABLE guarded (id serial, secret text, raw bytea CHECK (raw::int2 >= 0));
+CREATE FUNCTION one() RETURNS int RETURN 1;
+SELECT pg_get_acl('pg_class'::regclass, 'guarded'::regclass, 0);
+GRANT SELECT (secret) ON guarded TO PUBLIC;
+GRANT USAGE ON guarded_id_seq TO PUBLIC;
+REVOKE ALL ON FUNCTION one FROM PUBLIC;
+SELECT n, pg_get_acl('pg_class'::regclass, 'guarded'::regclass, n)::text FROM generate_series(1, 4) n;
+SELECT pg_get_acl('pg_class'::regclass, 'guarded_id_seq'::regclass, 0)::text, pg_get_acl('pg_proc'::regclass, 'one'::regproc, 0)::text;
+SELECT lo_create(95095);
+GRANT SELECT ON LARGE OBJECT 95095 TO PUBLIC;
+SELECT pg_get_acl('pg_largeobject'::regclass, 95095, 0)::text;
+SELECT lo_unlink(95095);
+SELECT * FROM pg_get_sequence_data('guarded_id_seq');
+SELECT setval('guarded_id_seq', 40);
+SELECT (pg_get_sequence_data('guarded_id_seq')).*;
+INSERT INTO guarded (raw) VALUES (7::int2::bytea) RETURNING raw, raw::int8;
+INSERT INTO guarded (raw) VALUES ((-7)::int2::bytea);
+INSERT INTO guarded (raw) VALUES (7);
+SELECT regexp_replace('banana', replacement => 'o', pattern => 'A', flags => 'gi'), regexp_replace('banana', 'a', 'o', "N" => 2, start => 1);
+SELECT regexp_instr('banana', 'a', endoption => 1, "N" => 2, start => 3), regexp_like(pattern => 'a$', string => 'banana');
+SELECT * FROM regexp_split_to_table('aXb', flags => 'i', pattern => 'x');
+SELECT regexp_count('banana', 'a', flags => 'i');
+CREATE VIEW named_call AS SELECT regexp_substr(pattern => 'n.', string => 'banana') s;
+TABLE named_call;
