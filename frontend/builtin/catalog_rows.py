@@ -4,6 +4,8 @@ The data of one catalog is stored in up to two files. `pg_x.json` has the column
 `pg_x_rest.json` has the columns or rows that are needed only to answer catalog queries. A column with the same value in
 every row is stored once, under "constants". Files are loaded on first use, so a process whose clients never query
 pg_proc does not build its rows.
+
+The relations have the columns of PostgreSQL 16. pg_class, pg_constraint and pg_stats end with those added since.
 """
 
 from __future__ import annotations

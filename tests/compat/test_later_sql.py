@@ -97,6 +97,7 @@ def test_copy_names_the_rows_that_it_skips(boreal: Server, oracle_18: Oracle) ->
         ("SELECT json_value(doc, '$.a') FROM public.t", 7),
         ("SELECT a FROM JSON_TABLE('1', '$' COLUMNS (a integer))", 7),
         ("SELECT (now() AT LOCAL)", 7),
+        ("SELECT conenforced FROM pg_constraint", 7),
         ("SELECT crc32c(b) FROM public.t", 7),
         ("SELECT regexp_like(lower(a), pattern => 'x'::text) FROM public.t", 7),
         ("SELECT crc32(b), public.gamma(1), regexp_like(a, ' => '::text) FROM public.t", 0),

@@ -25,6 +25,7 @@ _NEWER = re.compile(
     r"(?<![\w.])(?i:json_(?:exists|value|query|table|scalar|serialize))\(|\bJSON\(| AT LOCAL\b| RETURNING WITH \("
     r"| RETURNING .*\b(?:old|new)\."
     rf"|(?<![\w.])(?:pg_catalog\.)?(?:(?:{_FUNCTIONS})\(|regexp_\w+\(.* => )"
+    r"|\b(?:conenforced|conperiod|relallfrozen|range_empty_frac|range_(?:length|bounds)_histogram)\b"
 )
 
 

@@ -9,7 +9,7 @@ from msgspec.structs import astuple
 from frontend.builtin import catalog_rows
 from frontend.builtin.extensions import EXTENSION_METHODS
 from frontend.builtin.installed_extensions import installed_casts, installed_functions, installed_operators
-from frontend.builtin.procs import QUALIFIED_PROCS, newer_casts, newer_procs
+from frontend.builtin.procs import QUALIFIED_PROCS, newer_procs
 from frontend.evaluation.context import Context
 from frontend.sql.system_catalog.registry import SYSTEM_SCHEMAS, Row, rows_of
 from frontend.sql.system_catalog.relations import with_changed_acls
@@ -27,7 +27,6 @@ for _name in ("pg_amop", "pg_amproc", "pg_language", "pg_tablespace"):
 @rows_of("pg_catalog", "pg_cast")
 def _pg_cast(context: Context) -> Iterable[Row]:
     yield from catalog_rows.builtin_rows("pg_cast")
-    yield from map(astuple, newer_casts())
     yield from [astuple(cast) for _, cast in installed_casts(context.catalog)]
     for each in context.catalog.casts.values():
         yield (each.oid, each.source_type, each.target_type, each.function, each.context, each.method)

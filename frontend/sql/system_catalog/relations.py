@@ -231,7 +231,7 @@ def _class_row(catalog: Catalog, item: Table | View | Index | SequenceRecord | C
         _persistence(catalog, item), kind, width, checks, kind in "vm", has_triggers, has_partitions, *row_security,
         populated, replica_identity, is_partition, 0, 0, 0, acl_texts(catalog, acl),
         [f"{name}={value}" for name, value in options.items() if not name.startswith("toast.")] or None,
-        f"{BOUND_PREFIX}{oid}}}" if is_partition and item is table else None,
+        f"{BOUND_PREFIX}{oid}}}" if is_partition and item is table else None, 0,
     )  # fmt: skip
 
 
@@ -243,7 +243,8 @@ def _pg_class(context: Context, objects: Objects) -> Iterator[Row]:
             yield (
                 relation.oid, relation.name, SYS_SCHEMA_OID, 0, 0, BOOTSTRAP_ROLE_OID, 0, 0, 0, 0, 0.0, 0, 0, False,
                 False, "p", "v", len(relation.columns), 0, False, False, False, False, False, True, "n", False, 0, 0, 0,
-                acl_texts(context.catalog, builtin_access(context.catalog, "relation", relation.oid).acl), None, None,
+                acl_texts(context.catalog, builtin_access(context.catalog, "relation", relation.oid).acl),
+                None, None, 0,
             )  # fmt: skip
     for item in objects:
         if isinstance(item, Table | View | Index | SequenceRecord | CompositeType):
@@ -596,6 +597,8 @@ def _constraint_row(catalog: Catalog, table: Table | Domain, constraint: Constra
         list(constraint.on_delete_columns) or None,
         operators,
         shown(catalog, constraint.expression),
+        constraint.enforced,
+        constraint.has_period or (constraint.kind == "x" and bool(catalog.index(constraint.index).temporal_key)),
     )
 
 

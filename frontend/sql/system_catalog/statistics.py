@@ -82,7 +82,7 @@ def _pg_stats(context: Context) -> Iterator[Row]:
             correlation = None if known.correlation is None else round_to_float4(known.correlation)
             yield (
                 schema, table.name, column.name, False, nulls, length if length > 0 else known.width, distinct, common,
-                frequencies, bounds, correlation, None, None, None,
+                frequencies, bounds, correlation, None, None, None, None, None, None,
             )  # fmt: skip
 
 

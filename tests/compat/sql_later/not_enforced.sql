@@ -94,3 +94,9 @@ ALTER TABLE pets VALIDATE CONSTRAINT pets_owner;
 DELETE FROM pets WHERE owner = 9;
 ALTER TABLE pets VALIDATE CONSTRAINT pets_owner;
 SELECT * FROM pet_keys ORDER BY 1, 2;
+-- The catalog columns of PostgreSQL 18
+ALTER TABLE owners ADD CONSTRAINT hoped CHECK (id > 5) NOT ENFORCED;
+CREATE TABLE stay (room int4range, during daterange, CONSTRAINT stay_key UNIQUE (room, during WITHOUT OVERLAPS), CONSTRAINT stay_self FOREIGN KEY (room, PERIOD during) REFERENCES stay (room, PERIOD during));
+SELECT conname, conenforced, conperiod FROM pg_constraint WHERE conrelid IN ('owners'::regclass, 'stay'::regclass) AND contype <> 'n' ORDER BY 1;
+ANALYZE owners;
+SELECT relallfrozen, range_empty_frac, range_length_histogram IS NULL, range_bounds_histogram IS NULL FROM pg_class, pg_stats WHERE oid = 'owners'::regclass AND (schemaname, tablename) = (current_schema, relname);

@@ -86,8 +86,6 @@ def test_built_in_rows(both: Pair, relation: str) -> None:
     if relation == "pg_proc":
         later = ", ".join([str(proc.oid) for proc in procs.newer_procs()])
         where = f"pronamespace = 11 and proname not like 'plpgsql%' and oid not in ({later})"
-    if relation == "pg_cast":
-        where += f" and oid not in {tuple([cast.oid for cast in procs.newer_casts()])}"
     if relation == "pg_collation":  # The others depend on the machine's locales and on ICU, which the oracle lacks.
         where = "collname in ('default', 'C', 'POSIX', 'ucs_basic')"
     sql = f"select {BUILT_IN[relation]} from {relation} where {where} order by {key}::oid"
