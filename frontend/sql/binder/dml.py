@@ -60,6 +60,7 @@ from frontend.sql.plan.required_privileges import RequiredPrivileges
 from frontend.sql.plan.walk import conjunction, references
 from frontend.types import oids
 from storage.catalog.objects import Column, Table, View
+from storage.catalog.partitions import ancestors
 
 Modification = ast.Insert | ast.Update | ast.Delete
 
@@ -159,7 +160,17 @@ class InsertBinding:
                     self._check_override(column, column.generated)
                     column = msgspec.structs.replace(column, default=default)
                     break
+        if self.table.parent and column.default is None and not column.identity:
+            column = self._with_inherited_identity(column)
         return default_value(self.binding, column)
+
+    def _with_inherited_identity(self, column: Column) -> Column:
+        """Return a partition's column with the identity of the nearest ancestor that has one for it."""
+        for table in ancestors(self.binding.catalog, self.table):
+            for above in table.columns:
+                if above.identity and above.name == column.name and not above.dropped:
+                    return msgspec.structs.replace(column, identity=above.identity, sequence=above.sequence)
+        return column
 
     def _target_columns(self) -> list[tuple[Column, ast.InsertColumn | None]]:
         live = {column.name: column for column in self.table.columns if not column.dropped}
