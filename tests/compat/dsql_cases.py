@@ -157,6 +157,7 @@ REFUSED = [
     *_unsupported("function pg_try_advisory_lock not supported", "SELECT * FROM pg_try_advisory_lock(1)"),
     *_unsupported("function pg_notify not supported", "SELECT pg_notify('c', '')"),
     Refused("CREATE TABLE x (id uuid DEFAULT uuidv7())", "42883", "function uuidv7 does not exist"),
+    Refused("SELECT regexp_like('a', pattern => 'a')", "42883", "function regexp_like does not exist"),
     Refused("SELECT json_value('1', '$')", "42883", "function json_value does not exist"),
     Refused("SELECT JSON_VALUE('1', '$' RETURNING int)", "42601", 'syntax error at or near "JSON_VALUE"'),
     Refused("SELECT * FROM JSON_TABLE('1', '$' COLUMNS (a int))", "42601", 'syntax error at or near "JSON_TABLE"'),

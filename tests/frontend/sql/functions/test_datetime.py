@@ -103,7 +103,7 @@ def test_every_registered_datetime_function(connection: psycopg.Connection[Any],
 
 
 @pytest.mark.long
-def test_fields(connection: psycopg.Connection[Any], zone: str) -> None:
+def test_fields(connection: psycopg.Connection[Any], oracle_18: Oracle, zone: str) -> None:
     cases: dict[str, list[tuple[str, ...]]] = {}
     for name in ("date", "timestamp", "timestamptz", "time", "timetz", "interval"):
         values = [value for value in VALUES[name] if value != "178000000 years"] + (
@@ -117,7 +117,14 @@ def test_fields(connection: psycopg.Connection[Any], zone: str) -> None:
     cases["date_trunc(text,timestamptz,text)"] = [
         (field, value, "Europe/Berlin") for field in FIELDS for value in VALUES["timestamptz"][:5]
     ]
-    report = differences(connection, cases)
+
+    # PostgreSQL 18 added the week of an interval, and corrected its quarter.
+    changed: dict[str, list[tuple[str, ...]]] = {}
+    for signature in ("extract(text,interval)", "date_part(text,interval)"):
+        changed[signature] = [row for row in cases[signature] if row[0] in ("week", "quarter")]
+        cases[signature] = [row for row in cases[signature] if row not in changed[signature]]
+    with psycopg.connect(oracle_18.dsn, autocommit=True) as later:
+        report = differences(connection, cases) + differences(later, changed)
     assert not report, report
 
 
