@@ -98,6 +98,8 @@ SEQUENCE_SECONDS_MAX = 1.0
 """How long a draining node waits for its unused sequence values to be returned."""
 USAGE_SECONDS_MAX = 10.0
 """The same for a stateless gateway, whose usage records are lost unless the journal gets them."""
+MEASURE_SECONDS_MAX = 2.0
+"""How long a draining node measures the databases. A gateway may be stopping because its member is gone."""
 SLICE_MS_MIN = 0.5
 _CANCEL = Kind[bytes, bool]("cancel request")
 
@@ -507,7 +509,7 @@ class SqlPart(ABC):
         """Save the usage and the statistics, after `drain`."""
         services = self.services
         if self.config.node.is_member or self._journal.has_quorum_at_stop:  # or the storage nodes are asleep too
-            await self.usage_saver.save()
+            await self.usage_saver.save(measure_seconds_max=MEASURE_SECONDS_MAX)
         services.statement_statistics.save(self.context.directory / STATEMENTS_NAME)
         save_counters(services, self.context.directory)
         self.warm_up.save()

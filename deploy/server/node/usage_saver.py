@@ -39,14 +39,16 @@ class UsageSaver:
             if publishes:
                 self._usage.publish()
 
-    async def save(self, *, measures: bool = True) -> None:
+    async def save(self, *, measures: bool = True, measure_seconds_max: float | None = None) -> None:
         """Save what has changed, with the current database sizes. After a failure, the next call tries again."""
         usage = self._usage
+        usage.poll()
+
+        # A gateway's measurement can wait for storage that is gone, which must not hold up another save.
+        stored = await self.measure(measure_seconds_max) if measures and usage.has_unsaved else None
         async with self._saving:
-            usage.poll()
             if not usage.has_unsaved:
                 return
-            stored = await self.measure() if measures else None
             records = usage.take_unsaved(stored)
             if stored is None:  # measure again, even if the node is idle by then
                 usage.keep_unsaved([max(records)])
@@ -56,7 +58,7 @@ class UsageSaver:
                 logger.warning("could not save the usage records: %s", error)
                 usage.keep_unsaved(records)
 
-    async def measure(self) -> dict[str, int] | None:
+    async def measure(self, seconds_max: float | None = None) -> dict[str, int] | None:
         """Return the logical size in bytes of each database, or None if that takes too long."""
         measuring = self._usage.measure_stored()
 
@@ -69,10 +71,11 @@ class UsageSaver:
             return None
 
         try:
-            for _ in range(MEASURE_STEPS_MAX):
-                if (stored := await waiting.call(step)) is not None:
-                    return stored
-                await asyncio.sleep(0)
-        except waiting.ReadFailed as error:
-            logger.info("could not measure the sizes of the databases: %s", error)
+            async with asyncio.timeout(seconds_max):
+                for _ in range(MEASURE_STEPS_MAX):
+                    if (stored := await waiting.call(step)) is not None:
+                        return stored
+                    await asyncio.sleep(0)
+        except (waiting.ReadFailed, TimeoutError) as error:
+            logger.info("could not measure the sizes of the databases: %s", str(error) or "the storage is too slow")
         return None

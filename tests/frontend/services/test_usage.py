@@ -20,6 +20,7 @@ from frontend.services import usage as module
 from frontend.services.usage import HOURS_KEPT, OTHER, ROWS_MAX, Account, Usage
 from frontend.transaction.meter import Meter
 from journal.event import NO_PROVENANCE, Event, Outcome, Proposal, Verdict
+from storage import waiting
 from storage.catalog.objects import Role
 from storage.view import StorageView
 
@@ -183,3 +184,25 @@ def test_a_long_measurement_does_not_hold_up_a_save(cluster: Cluster, monkeypatc
     cluster.seconds += 3600
     assert next(cluster.node(1).hours()).stored == {"postgres": 7}
     assert not usage.has_unsaved
+
+
+def test_storage_that_is_gone_does_not_hold_up_the_last_save(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    """A gateway stops because its member has been removed, while its periodic save already waits for that member."""
+    usage = cluster.node(1)
+
+    def measure() -> Generator[None, None, dict[str, int]]:
+        waiting.wait(waiting.Pending())
+        yield
+        raise AssertionError("the read has ended")
+
+    async def stop() -> None:
+        saver = UsageSaver(usage)
+        periodic = asyncio.create_task(saver.save())
+        await asyncio.sleep(0)
+        await saver.save(measure_seconds_max=0.01)
+        assert periodic.cancel()
+
+    monkeypatch.setattr(usage, "measure_stored", measure)
+    work(usage, 5)
+    asyncio.run(stop())
+    assert reads(cluster.node(1)) == {0: 5}
