@@ -1,6 +1,6 @@
 """Running and operating a node: configuration, composition root and command line."""
 
-VERSION = "0.2.0"
+VERSION = "0.3.0"
 COMMIT_FILE = "deploy/COMMIT"
 """The file in which a wheel, an sdist or a host package records its commit. A checkout has none."""
 

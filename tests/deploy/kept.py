@@ -101,6 +101,27 @@ ASKED_SINCE_0_2: dict[str, object] = {
     "SELECT lo_get(4711)": b"content",
 }
 
+MADE_SINCE_0_3 = (
+    """CREATE TABLE price (id int4range, during int4range, net int CHECK (net > 0) NOT ENFORCED, term interval,
+        gross int GENERATED ALWAYS AS (net * 2), PRIMARY KEY (id, during WITHOUT OVERLAPS))""",
+    "INSERT INTO price VALUES ('[1,2)', '[0,10)', -1, 'infinity')",
+    "ALTER TABLE price ADD CONSTRAINT has_net NOT NULL net NOT VALID",
+    "GRANT MAINTAIN ON price TO clerk",
+    "CREATE VIEW listed AS SELECT n FROM JSON_TABLE('[1, 2]', '$[*]' COLUMNS (n int PATH '$'))",
+)
+
+ASKED_SINCE_0_3: dict[str, object] = {
+    "SELECT concat(gross, term) FROM price": "-2infinity",
+    "WITH new AS (INSERT INTO price VALUES ('[1,2)', '[5,15)', 1) ON CONFLICT DO NOTHING RETURNING 1) "
+    "SELECT count(*) FROM new": 0,
+    "SELECT convalidated FROM pg_constraint WHERE conname = 'has_net'": False,
+    "SELECT has_table_privilege('clerk', 'price', 'MAINTAIN')": True,
+    "SELECT sum(n) FROM listed": 3,
+}
+
+ASKED_SINCE = {"0.1.0": ASKED, "0.2.0": ASKED_SINCE_0_2, "0.3.0": ASKED_SINCE_0_3}
+"""The queries and their results, by the first release whose data has their objects."""
+
 
 def shapes() -> dict[str, list[str]]:
     """Return the fields of every array-encoded Struct and the members of every IntEnum, by qualified name."""
@@ -125,7 +146,7 @@ def main() -> None:
     (DIRECTORY / f"{VERSION}.json").write_text(json.dumps(shapes(), indent=1) + "\n")
     with Server(**SMALL) as server:
         with server.connect() as connection:
-            for statement in MADE + MADE_SINCE_0_2:
+            for statement in MADE + MADE_SINCE_0_2 + MADE_SINCE_0_3:
                 connection.execute(statement)
         boreal("data", "backup", backup := server.data.with_name("backup"), "--data", server.data)
         server.stop()

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from tests.deploy.control.fleet.fleets import boreal
-from tests.deploy.kept import ASKED, ASKED_SINCE_0_2, DIRECTORY, NEXT_ID, SMALL, shapes
+from tests.deploy.kept import ASKED_SINCE, DIRECTORY, NEXT_ID, SMALL, shapes
 from tests.server import Server
 
 RELEASES = sorted(file.stem for file in DIRECTORY.glob("*.json"))
@@ -35,7 +35,8 @@ RENAMED = {"journal.log.raft_log._SegmentHeader": "journal.log.raft_log.RaftHead
 def test_data_of_an_earlier_release(release: str, source: str, tmp_path: Path) -> None:
     with tarfile.open(DIRECTORY / f"{release}.tar.xz") as tar:
         tar.extractall(tmp_path, [each for each in tar if each.name.startswith(source)])
-    server, asked = Server(tmp_path, **SMALL), ASKED | ({} if release == UNRELEASED else ASKED_SINCE_0_2)
+    server = Server(tmp_path, **SMALL)
+    asked = {query: result for since, each in ASKED_SINCE.items() if since <= release for query, result in each.items()}
     if source == "backup":
         boreal("data", "restore", tmp_path / source, "--data", server.data)
         # The running node had reserved sequence values.
