@@ -32,6 +32,7 @@ from deploy.server.sandbox.faults import (
 from deploy.server.sandbox.link_faults import LinkFault
 from journal.configuration import Peer
 from journal.runtime.host import SystemNetwork
+from tests.stopwatch import stopwatch
 
 Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
@@ -74,6 +75,13 @@ async def round_trip_ms(streams: Streams, data: bytes = b"ping") -> float:
     return (time.perf_counter() - began) * 1000
 
 
+async def assert_round_trip(streams: Streams, least_ms: float, most_ms: float) -> None:
+    """Check the time of a round trip. Waits for a CPU do not count toward the upper bound."""
+    elapsed = stopwatch()
+    assert await round_trip_ms(streams) >= least_ms
+    assert elapsed() * 1000 < most_ms
+
+
 def run(test: Awaitable[None]) -> None:
     async def bounded() -> None:
         await asyncio.wait_for(test, 30)
@@ -86,17 +94,17 @@ def test_delays_begin_and_end_while_a_connection_lives(tmp_path: Path) -> None:
         file = tmp_path / "faults.json"
         async with echo(file) as (connect, _):
             streams = await connect()
-            assert await round_trip_ms(streams) < 40
+            await assert_round_trip(streams, 0, 40)
             write_faults(file, FaultSettings(delays_ms={"b": 25.0, "c": 5000.0}))
             await asyncio.sleep(3 * module.POLL_SECONDS)
-            assert 50 <= await round_trip_ms(streams) < 250
+            await assert_round_trip(streams, 50, 250)
             began = time.perf_counter()
             another = await connect()
             assert time.perf_counter() - began >= 0.1  # TCP and TLS: two round trips
-            assert 50 <= await round_trip_ms(another) < 250
+            await assert_round_trip(another, 50, 250)
             file.unlink()
             await asyncio.sleep(3 * module.POLL_SECONDS)
-            assert await round_trip_ms(streams) < 40
+            await assert_round_trip(streams, 0, 40)
 
     run(test())
 

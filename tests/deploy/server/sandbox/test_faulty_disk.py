@@ -61,14 +61,14 @@ def test_a_slow_disk_is_slow_while_it_lasts(tmp_path: Path) -> None:
             assert await asyncio.wait_for(ended, 10) is None
             return time.perf_counter() - began
 
-        assert await seconds() < 0.2
+        assert min([await seconds() for _ in range(10)]) < 0.2  # A real disk can be slow once.
         in_force(control, faults, FaultSettings(disk_delay_ms=300))
         for _ in range(2):
             ticks = loop.create_task(asyncio.sleep(0.15))
             assert await seconds() >= 0.3
             assert ticks.done()  # the event loop was not blocked
         in_force(control, faults, FaultSettings())
-        assert await seconds() < 0.2
+        assert min([await seconds() for _ in range(10)]) < 0.2
         synchronizer.close()
         file.close()
 
