@@ -17,7 +17,7 @@ import logging
 import threading
 import time
 from collections.abc import Callable, Coroutine, Generator, Iterable
-from concurrent.futures import Future, wait
+from concurrent.futures import CancelledError, Future, wait
 from contextlib import closing
 from pathlib import Path
 from typing import Any, Literal, get_args
@@ -201,12 +201,16 @@ class Scrubber:
         self._reading = place
 
         # The interpreter would wait for a thread of the default executor when it exits.
-        ended: Future[PlaceStatus] = Future()
+        ended: Future[PlaceStatus | None] = Future()
         ended.set_running_or_notify_cancel()
         self._thread = threading.Thread(target=lambda: ended.set_result(self._read(place)), name="scrub", daemon=True)
         self._thread.start()
         status = await asyncio.wrap_future(ended)
         if self._is_closed:
+            return
+        if status is None:  # The journal stops before the scrubber does, for example on a removed member.
+            self._reading = None
+            await self._sleep(CHECK_SECONDS)
             return
 
         for problem in scrub_problems([status]):
@@ -221,13 +225,15 @@ class Scrubber:
         self._watched_counts[place] = len(self._watched.get(place, list)())
         self._places[place], self._tried_at[place], self._reading = status, time.monotonic(), None
 
-    def _read(self, place: Place) -> PlaceStatus:
-        """Run the passes of a place in this thread, and return its new status."""
+    def _read(self, place: Place) -> PlaceStatus | None:
+        """Run the passes of a place in this thread, and return its new status, or None if one was canceled."""
         damage: list[str] = []
         try:
             for read in self._passes[place]:
                 with closing(read()) as steps:
                     damage += self._run_paced(steps)
+        except CancelledError:
+            return None
         except Exception as error:
             if not isinstance(error, BorealError | OSError) and not self._is_closed:
                 logger.exception("the scrub of the %s failed with an internal error", place)

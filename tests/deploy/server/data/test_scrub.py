@@ -127,3 +127,22 @@ def test_a_host_reads_the_note_of_a_node(tmp_path: Path) -> None:
     assert read_scrub(tmp_path) == ScrubNote()
     write_scrub(tmp_path, ScrubNote.of([PlaceStatus("tables", 1e9, ("x",)), PlaceStatus("archive")]))
     assert read_scrub(tmp_path) == ScrubNote({"tables": 10**9, "archive": 0}, ("tables",))
+
+
+def test_a_pass_that_the_stopping_journal_cancels_is_no_failure(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(scrub, "CHECK_SECONDS", 0.01)
+    attempts: list[None] = []
+
+    async def repair() -> list[str]:
+        attempts.append(None)
+        raise asyncio.CancelledError
+
+    async def work() -> None:
+        async with running(tmp_path, {"journal": lambda: it.on_loop(repair())}) as it:
+            await until(lambda: len(attempts) > 1 or caplog.records)
+            assert not scrub_problems(it.places)
+
+    asyncio.run(work())
+    assert not caplog.records
