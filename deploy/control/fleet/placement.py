@@ -85,6 +85,13 @@ def emptied(placement: Placement) -> Placement:
     return Placement(journal, placement.slots, conflict_window_seconds=placement.conflict_window_seconds)
 
 
+def source_hosts(state: State, links: Links, identifier: str) -> list[str]:
+    """Return the hosts with a working member of a cluster. A clone is made from such a member's files, on its host."""
+    origin = state.placements[state.clusters[identifier].placement]
+    members = [node for node in origin.nodes if node.identifier == identifier and node.state == "member"]
+    return [node.host for node in members if links.can_run(node.host, origin)]
+
+
 def drain_obstacle(state: State, name: str) -> str:
     """Return why a host's members could not move even if all other hosts were up, or ""."""
     unwanted = {name, *(each.name for each in state.hosts.values() if each.is_draining)}

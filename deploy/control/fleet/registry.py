@@ -14,7 +14,7 @@ from deploy.control.fleet.context import HostContext
 from deploy.control.fleet.control import DiskFull
 from deploy.control.fleet.fencing import RECOVERIES
 from deploy.control.fleet.links import Unavailable
-from deploy.control.fleet.placement import Capacity, choose, new_placement, with_node, zone_count
+from deploy.control.fleet.placement import Capacity, choose, new_placement, source_hosts, with_node, zone_count
 from deploy.control.fleet.state import MEMBERS, Changes, Placement, Slot
 from deploy.control.service import model
 from deploy.control.service.api import AwsService
@@ -322,15 +322,9 @@ class Registry:
             founders = [self._links.name]
             if self._links.name not in capacity.open:
                 raise invalid(f"host {self._links.name} is full or draining: choose another with --host")
-        if first.source is not None:  # a clone is made from a member's files, and so on that member's host
-            source = self._state.clusters[first.source.identifier]
-            origin = self._state.placements[source.placement]
-            founders = [
-                node.host
-                for node in origin.nodes
-                if node.identifier == source.identifier and node.state == "member" and node.host in capacity.open
-                if self._links.can_run(node.host, origin)
-            ][:1]
+        if (source := first.source) is not None:
+            hosts = source_hosts(self._state, self._links, source.identifier)
+            founders = [host for host in hosts if host in capacity.open][:1]
             if not founders:
                 raise over_quota(
                     source.identifier, "hosts", "no host of the source has a working member and room: try again later"

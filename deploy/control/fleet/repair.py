@@ -21,7 +21,7 @@ from deploy.control import machine
 from deploy.control.fleet.context import HostContext
 from deploy.control.fleet.member_orders import MemberOrders
 from deploy.control.fleet.nodes import RETIRE
-from deploy.control.fleet.placement import Capacity, emptied, plan, to_evict, with_voter
+from deploy.control.fleet.placement import Capacity, emptied, plan, source_hosts, to_evict, with_node, with_voter
 from deploy.control.fleet.state import Changes, Node, Placement
 from deploy.control.fleet.tasks import log_failure
 from deploy.control.service.clusters import SYSTEM, Cluster, Failure
@@ -387,6 +387,8 @@ class Repair:
         node = self.steward(placement) if placement is not None else None
         if placement is None or node is None or (local := self._store.get(node.identifier)) is None:
             return {}
+        if local.status == "FAILED" and (moved := self._following_source(placement)) is not None:
+            return {("placement", key): moved}
 
         # If its members have no tables, it also needs its storage nodes, and a gateway in each region.
         # After a recovery, the clients do not wait for the regions that have no host.
@@ -407,6 +409,19 @@ class Repair:
             for each in filter(None, [self._state.clusters.get(slot.cluster) for slot in placement.slots])
             if each.status == "CREATING" and (is_complete or local.status == "FAILED")
         }
+
+    def _following_source(self, placement: Placement) -> Placement | None:
+        """Return a placement that makes a clone again on another host, if its source's member has left this one."""
+        state, cluster = self._state, self._state.clusters[placement.key]
+        if cluster.status != "CREATING" or cluster.source is None or cluster.source.identifier not in state.clusters:
+            return None
+        hosts, capacity = source_hosts(state, self._links, cluster.source.identifier), Capacity.of(state, self._links)
+        successor = next((host for host in hosts if host in capacity.open), None)
+        if successor is None or self._links.name in hosts:
+            return None
+
+        # Other nodes join only after the founder has its data, so there is nothing to lose.
+        return with_node(replace(placement, nodes=()), successor, placement.slots[0], is_founder=True)
 
 
 def _is_repairable(condition: NodeCondition) -> bool:

@@ -10,6 +10,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
@@ -264,6 +265,33 @@ def test_a_branch_succeeds_if_its_source_is_converted_meanwhile() -> None:
             _convert(fleet, cluster, "ranged")
         fleet.client().get_waiter("cluster_active").wait(identifier=branch["identifier"], WaiterConfig=PATIENTLY)
         assert fleet.run(0, branch, "SELECT count(*) FROM bulk") == [(300,)]
+
+
+@release
+@pytest.mark.parametrize("is_converted", [False, True])
+@simulated
+def test_a_branch_succeeds_if_the_member_that_it_is_made_from_moves_away(is_converted: bool) -> None:
+    def hosts() -> list[str]:
+        return [node.host for node in fleet.placement_of(0, cluster).nodes]
+
+    def create_late(order: CloneOrder) -> object:
+        has_begun.set()
+        until(lambda: not Path(order.source_directory).exists())
+        return create_clone(order)
+
+    with Fleet(*[EAST] * 4, backup_target=BUCKET_URL, idle_seconds=2, gateways_max=1, profile="postgres") as fleet:
+        cluster, has_begun = _convertible_cluster(fleet), threading.Event()
+        if is_converted:
+            _convert(fleet, cluster, "ranged")
+        fleet.settle()
+        with patch.object(clone_process, "create_clone", create_late):
+            branch = fleet.branch(cluster)
+            until(has_begun.is_set)
+        [founder] = fleet.placement_of(0, branch).nodes
+        ask(fleet.data(0), DRAIN, (founder.host, True))
+        until(lambda: founder.host not in hosts())
+        fleet.client().get_waiter("cluster_active").wait(identifier=branch["identifier"], WaiterConfig=PATIENTLY)
+        assert fleet.run(min(fleet.hosts_of(branch["identifier"])), branch, "SELECT count(*) FROM bulk") == [(300,)]
 
 
 @release
