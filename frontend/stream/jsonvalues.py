@@ -21,6 +21,7 @@ from frontend.types import oids
 from frontend.types.datetime import (
     UNIX_EPOCH_DAYS,
     UNIX_EPOCH_MICROSECONDS,
+    Interval,
     format_time,
     infinity_sign,
     is_infinite_timestamp,
@@ -28,7 +29,6 @@ from frontend.types.datetime import (
 from frontend.types.registry import is_array, type_by_oid
 from frontend.types.zones import MICROSECONDS_PER_DAY, MICROSECONDS_PER_SECOND
 from storage.catalog.catalog import Catalog
-from storage.encoding.rows import Interval
 
 ObjectEncoder = Callable[[Sequence[Any]], bytes]
 Converter = Callable[[Any], Any]
