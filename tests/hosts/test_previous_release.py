@@ -37,7 +37,7 @@ def test_a_fleet_on_python_3_11_is_upgraded_under_writers(tmp_path: Path) -> Non
     old_package = run(tmp_path / "venv/bin/boreal", "fleet", "package", tmp_path / "packages").strip()
     inventory = tmp_path / "fleet.toml"
     lines = [f'hosts.{name} = {{ address = "{ADDRESSES[name]}", region = "{each}" }}' for each, name in HOSTS.items()]
-    inventory.write_text("\n".join(['domain = "example.com"', *lines]))
+    inventory.write_text("\n".join(['domain = "on.aws"', *lines]))  # With this domain, the URLs need no DNS.
 
     (place := Path(tempfile.gettempdir()) / "boreal-test-disks").mkdir(exist_ok=True)
     with closing(Machines(place, ADDRESSES, SUDO_USER)) as machines:
