@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, is_hypothesis_test, settings
 
-from journal import invariants
+from journal import invariants, system
 from loadtest.postgresql import INSTALLED_LATER
 from storage import optimizations
 from tests.oracle import Oracle
@@ -26,6 +26,7 @@ from tests.tiers import FUZZ, SCALE_OUT, SECONDARY_PROCESS, SEED
 
 optimizations.check_plans = True
 invariants.enable()
+system.raise_file_limit()  # Storage views in this process need more than the 1,024 files that most users start with.
 gc.set_threshold(50_000, 20, 50)  # The defaults slow down imports and simulations.
 
 # Disable Hypothesis's time checks, because they depend on the machine's speed.

@@ -91,7 +91,7 @@ class AffectedConstraints:
         role: int = 0,
     ) -> None:
         self.table, self.role = target.table, role
-        self.key_columns = target.key_columns
+        self.key_columns = target.key_columns if was_written else ()
         self.writer = writer
         if changed is not None and not target.keys:  # Each partition can have its own generation expressions.
             changed = with_generated(target, changed)

@@ -986,7 +986,7 @@ class WriteTarget:
     @property
     def key_columns(self) -> tuple[int, ...]:
         """Return the attribute numbers of the primary key, even a temporal one. A row moves when they change."""
-        return self.table.declared_key_columns([bound.index for bound in self.indexes])
+        return self.table.key_columns or self.table.declared_key_columns([bound.index for bound in self.indexes])
 
 
 @plan_node

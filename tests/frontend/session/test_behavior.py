@@ -764,3 +764,10 @@ def test_the_removed_parameter_for_cross_region_locks_is_still_accepted(node: Se
         with node.connect(user="upgraded") as upgraded:
             assert value(upgraded, f"SHOW {name}") == "auto"
         connection.execute("DROP ROLE upgraded")
+
+
+def test_pg_sleep_is_never_short(boreal: Server) -> None:
+    """The event loop rounds this time down to whole milliseconds."""
+    with boreal.connect() as connection:
+        query = "SELECT extract(epoch FROM clock_timestamp() - statement_timestamp()) FROM pg_sleep(0.00549)"
+        assert min(seconds for _ in range(50) for (seconds,) in connection.execute(query)) >= 0.00549

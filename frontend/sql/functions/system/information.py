@@ -9,6 +9,7 @@ replication, files, snapshot export and advisory locks either have their own mod
 from __future__ import annotations
 
 import re
+import time
 import unicodedata
 from collections.abc import Generator, Iterable
 from decimal import Decimal
@@ -319,6 +320,7 @@ def num_nonnulls(*arguments: Any) -> int:
 
 # ── sizes ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 
+_TIMER_ERROR_SECONDS = 0.002
 _VARLENA_HEADER = 4
 _ARRAY_HEADER = 16
 _NUMERIC_HEADER = 2
@@ -465,7 +467,12 @@ def setval(context: Context, sequence: int, value: int, is_called: bool = True) 
 def pg_sleep(seconds: float) -> Generator[float, None, str]:
     """Implement pg_sleep: yield `seconds`, for which the executor pauses the statement, and return "" (void)."""
     if seconds > 0:  # Also false for NaN.
+        ends_at = time.monotonic() + seconds
         yield seconds
+
+        # The event loop counts whole milliseconds, so its timer can be early. PostgreSQL never is.
+        if 0 < ends_at - time.monotonic() < _TIMER_ERROR_SECONDS:
+            yield _TIMER_ERROR_SECONDS
     return ""
 
 
