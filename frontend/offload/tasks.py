@@ -155,18 +155,20 @@ class TaskRunner:
         node_waits: The number of waits in progress that only the node process can complete (`in_node`).
         grown_bytes: By how much the node's memory has grown while the task was running, as the watchdog has seen it.
         free_bytes_max: The most free memory that the watchdog has seen since `grown_bytes` was 0.
+        before_pause: Called whenever the task is about to wait or to let other sessions run.
     """
 
     __slots__ = (
         "_cancelled", "_connection", "_parked", "_paused_mid_slice", "_reading", "_scheduled", "_slice_end",
         "_stack", "_suspended", "_task", "_woken", "deadline", "meter", "node_waits", "_thrown",
-        "_instead", "ended_at", "free_bytes_max", "grown_bytes", "is_attempting", "uninterruptible",
+        "_instead", "ended_at", "free_bytes_max", "grown_bytes", "is_attempting", "uninterruptible", "before_pause",
     )  # fmt: skip
 
     free_bytes_max: int
 
     def __init__(self, connection: Connection, meter: Meter = UNMETERED) -> None:
         self.meter = meter
+        self.before_pause: Callable[[], object] | None = None
         self._connection = connection
         self._task: Task | None = None
         self._stack: Stack | None = None  # The greenlet on which the current slice is running or paused
@@ -546,6 +548,8 @@ class TaskRunner:
             self._scheduled = loop.call_later(seconds, self._continue)
 
     def _suspend(self) -> None:
+        if self.before_pause is not None:
+            self.before_pause()
         if not self._suspended:
             self._suspended = True
             self._connection.suspend()

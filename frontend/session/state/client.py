@@ -88,6 +88,8 @@ class Client:
         self.context = SessionContext(
             connection, services, self.settings, self.block, sequences, login.role, self.tasks.hold_back
         )
+        # The statement's timestamp is taken when it is first needed, which must not be after a wait.
+        self.tasks.before_pause = partial(getattr, self.context, "statement_timestamp")
         require_room = services.options.overflow.require_room if services.options.overflow is not None else None
         files = TemporaryFiles(services.options.temporary_directory, self.block.counts, require_room)
         self.limits = Limits(self.settings, self.block, self.tasks, connection, files)

@@ -771,3 +771,10 @@ def test_pg_sleep_is_never_short(boreal: Server) -> None:
     with boreal.connect() as connection:
         query = "SELECT extract(epoch FROM clock_timestamp() - statement_timestamp()) FROM pg_sleep(0.00549)"
         assert min(seconds for _ in range(50) for (seconds,) in connection.execute(query)) >= 0.00549
+
+
+@pytest.mark.parametrize("function", ["now()", "statement_timestamp()"])
+def test_the_start_of_a_statement_precedes_its_waits(boreal: Server, function: str) -> None:
+    with boreal.connect() as connection:
+        query = f"SELECT clock_timestamp() - {function} >= '0.05 s' FROM pg_sleep(0.05)"
+        assert connection.execute(query.encode()).fetchall() == [(True,)]
