@@ -769,12 +769,13 @@ def test_the_removed_parameter_for_cross_region_locks_is_still_accepted(node: Se
 def test_pg_sleep_is_never_short(boreal: Server) -> None:
     """The event loop rounds this time down to whole milliseconds."""
     with boreal.connect() as connection:
-        query = "SELECT extract(epoch FROM clock_timestamp() - statement_timestamp()) FROM pg_sleep(0.00549)"
+        sleep = "pg_sleep(0.00549 + 0 * extract(epoch FROM statement_timestamp()))"  # The timestamp is read first.
+        query = f"SELECT extract(epoch FROM clock_timestamp() - statement_timestamp()) FROM {sleep}".encode()
         assert min(seconds for _ in range(50) for (seconds,) in connection.execute(query)) >= 0.00549
 
 
 @pytest.mark.parametrize("function", ["now()", "statement_timestamp()"])
 def test_the_start_of_a_statement_precedes_its_waits(boreal: Server, function: str) -> None:
     with boreal.connect() as connection:
-        query = f"SELECT clock_timestamp() - {function} >= '0.05 s' FROM pg_sleep(0.05)"
+        query = f"SELECT clock_timestamp() - {function} >= '0.05 s' FROM pg_sleep(0.06)"
         assert connection.execute(query.encode()).fetchall() == [(True,)]

@@ -90,6 +90,7 @@ def test_explicit_casts(connection: psycopg.Connection[Any]) -> None:
         for source, target in itertools.product(SAMPLES, SAMPLES)
         for literal in SAMPLES[source]
         if (target != "timetz" or source != "time") and not _is_left_out(source, target)
+        if not (literal == "32767" and target.startswith("reg"))  # Another test's object can have this OID.
     ]
     queries = [
         "select format('%s', ({}))".format("E'" + literal.replace("\\", "\\\\") + f"'::{source}::{target}")
