@@ -26,7 +26,8 @@ PYTHON = Path("/usr/bin/python3.11")
 RUNNING = "readlink /proc/$(systemctl show boreal-serve --property=MainPID --value)/exe"
 NEWER_TABLE = "CREATE TABLE price (net int, gross int GENERATED ALWAYS AS (net * 2) VIRTUAL)"
 
-pytestmark = [*test_deploy.pytestmark, pytest.mark.skipif(not PYTHON.exists(), reason=f"this needs {PYTHON}")]
+needs_old_python = pytest.mark.skipif(not PYTHON.exists(), reason=f"this needs {PYTHON}")
+pytestmark = [*test_deploy.pytestmark, needs_old_python]
 
 
 def test_a_fleet_on_python_3_11_is_upgraded_under_writers(tmp_path: Path) -> None:

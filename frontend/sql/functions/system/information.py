@@ -320,7 +320,6 @@ def num_nonnulls(*arguments: Any) -> int:
 
 # ── sizes ───────────────────────────────────────────────────────────────────────────────────────────────────────────
 
-_TIMER_ERROR_SECONDS = 0.002
 _VARLENA_HEADER = 4
 _ARRAY_HEADER = 16
 _NUMERIC_HEADER = 2
@@ -461,6 +460,10 @@ def setval(context: Context, sequence: int, value: int, is_called: bool = True) 
 
 
 # ── waiting ───────────────────────────────────────────────────────────────────────────────────────────────
+
+
+_TIMER_ERROR_SECONDS = 0.002
+"""The most by which a timer of the event loop is early."""
 
 
 @scalar("pg_sleep(float8)", blocking=True)
