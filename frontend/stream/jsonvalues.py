@@ -192,12 +192,12 @@ def _epoch_us(value: int) -> int:
     return value if is_infinite_timestamp(value) else value - UNIX_EPOCH_MICROSECONDS
 
 
-def _interval_us(value: Interval) -> int | None:
+def _interval_us(value: Interval) -> int:
     if infinity_sign(value):
         return value.microseconds  # the largest or smallest integer, as for timestamps
     days = value.months * _MONTH_DAYS + value.days
     microseconds = round(days * MICROSECONDS_PER_DAY) + value.microseconds
-    return microseconds if -(2**63) <= microseconds < 2**63 else None
+    return max(-(2**63), min(microseconds, 2**63 - 1))  # Debezium also saturates its 64-bit integer.
 
 
 def _itself(value: Any) -> Any:

@@ -141,6 +141,8 @@ class SessionContext:
     def statement_timestamp(self) -> int:
         if not self.statement_us:
             self.statement_us = postgres_now()
+            if not self.transaction_us:  # A later statement of an implicit transaction must not set it.
+                self.transaction_us = self.statement_us
         return self.statement_us
 
     @property

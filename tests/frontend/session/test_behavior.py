@@ -779,3 +779,17 @@ def test_the_start_of_a_statement_precedes_its_waits(boreal: Server, function: s
     with boreal.connect() as connection:
         query = f"SELECT clock_timestamp() - {function} >= '0.05 s' FROM pg_sleep(0.06)"
         assert connection.execute(query.encode()).fetchall() == [(True,)]
+
+
+@pytest.mark.parametrize("protocol", ["simple", "pipeline"])
+def test_an_implicit_transaction_starts_before_the_waits_of_its_first_statement(boreal: Server, protocol: str) -> None:
+    statements = ["SELECT pg_sleep(0.06)", "SELECT clock_timestamp() - now() >= '0.05 s'"]
+    with boreal.connect() as connection:
+        for _ in range(3):  # Cached plans take other paths.
+            if protocol == "simple":
+                cursor = connection.execute("; ".join(statements).encode())
+                cursor.nextset()
+            else:
+                with connection.pipeline():
+                    _, cursor = [connection.execute(each.encode()) for each in statements]
+            assert cursor.fetchall() == [(True,)]
