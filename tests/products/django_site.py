@@ -311,3 +311,5 @@ if __name__ == "__main__":
         call_command(*sys.argv[1:])
     else:
         main()
+elif __name__ == "__mp_main__":  # A worker of the parallel tests does not inherit the settings.
+    configure()

@@ -59,8 +59,8 @@ PRODUCTS = (
     Product("django", "django_site.py", ("django", "psycopg[binary]")),
     Product("optuna", "optuna_study.py", ("optuna", "psycopg[binary]")),
     Product("alembic", "alembic_migrations.py", ("alembic", "psycopg[binary]")),
-    # From version 1.12, dbt-core needs a parser that no package registry provides.
-    Product("dbt", "dbt_project.py", ("dbt-postgres", "dbt-core<1.12")),
+    # From version 1.12, dbt-core needs a parser that no package registry provides. Earlier ones fail on Python 3.14.
+    Product("dbt", "dbt_project.py", ("dbt-postgres", "dbt-core<1.12"), python="3.12"),
     # SQLAlchemy 2.1 defaults to psycopg 3 for PostgreSQL, but Dagster installs psycopg2.
     Product("dagster", "dagster_assets.py", ("dagster", "dagster-postgres", "sqlalchemy<2.1")),
     Product("airflow", "airflow_dag.py", ("apache-airflow", "apache-airflow-providers-postgres")),
@@ -129,7 +129,7 @@ def environment(product: Product) -> Path:
         subprocess.CalledProcessError: The installation failed.
     """
     cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "boreal-tests"
-    packages = hashlib.sha256(" ".join(product.packages).encode()).hexdigest()[:8]
+    packages = hashlib.sha256(" ".join(product.packages).encode()).hexdigest()[:8] + product.python
     if product.compiled:  # A compiled module loads only into the major version of Node.js that has built it.
         packages += "-" + _run(["node", "--version"]).partition(".")[0]
     directory = cache / f"{product.name}-{packages}"

@@ -15,7 +15,6 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from functools import partial
 from pathlib import Path
 
 import psycopg
@@ -24,11 +23,9 @@ import pytest
 from deploy.control.fleet.state import Placement
 from frontend.services.node_leases import EXPIRY_SECONDS
 from tests.cluster.test_faults import small_disk
-from tests.deploy.control.fleet import fleets
 from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Described, Fleet, boreal
 from tests.deploy.control.fleet.test_restoration import destroy
 from tests.deploy.control.fleet.test_restoration import public_path as public_path
-from tests.deploy.control.service.aws import Service
 from tests.deploy.control.service.kinesis import ROLES, TARGETS, Target, ids, running_aws
 from tests.deploy.control.service.test_accounts import command
 from tests.deploy.server.keys.places import key_file, mounted_disk
@@ -216,14 +213,14 @@ def test_a_grown_cluster_streams_is_metered_and_fills_its_fleet(tmp_path: Path) 
 
 
 @contextlib.contextmanager
-def tenant_site(path: Path, regions: list[str]) -> Iterator[tuple[Site, Described]]:
+def tenant_site(path: Path, regions: list[str], log_level: str = "warning") -> Iterator[tuple[Site, Described]]:
     """Yield an isolated cluster with a KMS key in each region, and its peer or else the cluster again."""
     keys, witness = [key_file(path / region) for region in (EAST, OHIO)], {"witnessRegion": WEST}
     with mounted_disk(path, size="3G") as disk:
         settings = {"backup_target": str(disk.path / "archive"), "kms_keys_allowed": keys, "isolate_accounts": True}
         for number in range(len(regions)):
             (disk.path / str(number)).mkdir(0o755)
-        with Fleet(disk.path, *regions, storage_nodes_max=2, **SETTINGS, **settings) as fleet:
+        with Fleet(disk.path, *regions, storage_nodes_max=2, log_level=log_level, **SETTINGS, **settings) as fleet:
             options = {"multiRegionProperties": witness} if OHIO in regions else {}
             first = second = fleet.client().create_cluster(kmsEncryptionKey=keys[0], **options)
             if OHIO in regions:
@@ -329,11 +326,8 @@ def test_a_tenant_grows_and_keeps_its_features(public_path: Path, regions: list[
         site.check("in a branch", branch)
 
 
-def test_the_storage_nodes_of_a_tenant_upload_its_ranges(
-    public_path: Path, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(fleets, "Service", partial(Service, log_level="info"))
-    with tenant_site(public_path, [EAST] * 3) as (site, peer):
+def test_the_storage_nodes_of_a_tenant_upload_its_ranges(public_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+    with tenant_site(public_path, [EAST] * 3, log_level="info") as (site, peer):
         grow_within_a_share(site, peer)
         site.await_clone(branch := site.fleet.branch(site.cluster))  # which needs a base snapshot by range
         site.check("in a branch", branch)
