@@ -31,7 +31,7 @@ class Product:
 
     Attributes:
         packages: pip or npm requirements, with the product's own package first.
-        compiled: npm packages that are built from source because no registry has their binaries.
+        overrides: Names and versions of npm packages that replace those which the product asks for.
         on_path: The product's executable, if neither pip nor npm provides it and it must already be installed.
             `packages` then lists only the dependencies of the test program.
         needs_http: The program uses SQL over HTTP, which PostgreSQL does not have.
@@ -43,7 +43,7 @@ class Product:
     name: str
     program: str
     packages: tuple[str, ...]
-    compiled: tuple[str, ...] = ()
+    overrides: tuple[tuple[str, str], ...] = ()
     on_path: str = ""
     needs_http: bool = False
     python: str = ""
@@ -100,7 +100,8 @@ PRODUCTS = (
     Product("sequelize", "sequelize_crud.mjs", ("sequelize", "pg", "pg-hstore")),
     Product("knex", "knex_crud.mjs", ("knex", "objection", "pg")),
     Product("prisma", "prisma_crud.mjs", ("prisma@6.19", "@prisma/client@6.19", "@prisma/adapter-pg@6.19")),
-    Product("directus", "directus_items.mjs", ("directus@11",), ("isolated-vm",)),
+    # Directus asks for isolated-vm 5, which has no build for Node.js 26.
+    Product("directus", "directus_items.mjs", ("directus@11",), overrides=(("isolated-vm", "7"),), node_min=24),
     Product("emmett", "emmett_events.mjs", ("@event-driven-io/emmett-postgresql", "pg")),
     Product("zero", "zero_sync.mjs", ("@rocicorp/zero", "pg"), node_min=22),
 )
@@ -130,8 +131,6 @@ def environment(product: Product) -> Path:
     """
     cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "boreal-tests"
     packages = hashlib.sha256(" ".join(product.packages).encode()).hexdigest()[:8] + product.python
-    if product.compiled:  # A compiled module loads only into the major version of Node.js that has built it.
-        packages += "-" + _run(["node", "--version"]).partition(".")[0]
     directory = cache / f"{product.name}-{packages}"
     installed = directory / "installed"
     if installed.exists():
@@ -145,11 +144,10 @@ def environment(product: Product) -> Path:
         limit = ["--exclude-newer", product.released_before] if product.released_before else []
         _run([*uv, "pip", "install", "--python", directory, *limit, *product.packages])
     else:
-        (directory / "package.json").write_text('{"private": true, "type": "module"}')
+        project = {"private": True, "type": "module", "overrides": dict(product.overrides)}
+        (directory / "package.json").write_text(json.dumps(project))
         # Skip install scripts, which download binaries from outside the registry.
         _run(["npm", "install", "--ignore-scripts", "--no-audit", "--no-fund", *product.packages], directory)
-        if product.compiled:
-            _run(["npm", "rebuild", "--build-from-source", *product.compiled], directory)
     installed.touch()
     return directory
 

@@ -69,7 +69,8 @@ class Agent:
 
 
 def run_all(agent: Agent, dsn: str) -> None:
-    with psycopg.connect(dsn, autocommit=True) as own:
+    # The statements that prepare a task must not count as the application's workload.
+    with psycopg.connect(dsn, autocommit=True, options="-c pg_stat_statements.track=none") as own:
         design_a_schema(agent, own)
         make_a_slow_query_fast(agent, own)
         find_and_undo_a_bad_update(agent, own, dsn)
@@ -109,7 +110,6 @@ def design_a_schema(agent: Agent, own: psycopg.Connection[Any]) -> None:
 def make_a_slow_query_fast(agent: Agent, own: psycopg.Connection[Any]) -> None:
     own.execute("INSERT INTO customer (email) SELECT 'c' || n FROM generate_series(1, 20) n")
     own.execute("INSERT INTO orders SELECT n, n % 20 + 1, 's' || n % 100, n FROM generate_series(1, 1000) n")
-    own.execute("SELECT pg_stat_statements_reset()")  # A node may have recorded the preparation.
     own.execute("SET pg_stat_statements.track = 'top'")
     for number in range(3):
         own.execute(f"SELECT sum(total) FROM orders WHERE status = 's{number}'")
