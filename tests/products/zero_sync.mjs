@@ -89,7 +89,12 @@ for (const signal of ['SIGINT', 'SIGTERM']) process.on(signal, () => process.exi
 supervise()
 
 async function until(what, check) {
-  for (const deadline = Date.now() + 300_000; !(await check()); await sleep(200)) assert(Date.now() < deadline, what)
+  for (const deadline = Date.now() + 300_000; !(await check()); await sleep(200)) {
+    if (Date.now() < deadline) continue
+    console.log((await admin.query('SELECT application_name, state, wait_event, query FROM pg_stat_activity')).rows)
+    console.log((await admin.query('SELECT * FROM pg_replication_slots')).rows)
+    assert.fail(what)
+  }
   console.log(what)
 }
 const cacheURL = `http://127.0.0.1:${port}`
