@@ -155,6 +155,12 @@ def remove_abandoned_scratch(directory: Path) -> None:
                 shutil.rmtree(left)
 
 
+def remove_verification_copies(directory: Path) -> None:
+    """Delete the copies that a killed verification has left, which erasure would miss. The caller holds the lock."""
+    for left in directory.glob(f"{VERIFY_PREFIX}*"):
+        shutil.rmtree(left, ignore_errors=True)
+
+
 def wait_until_free(directory: Path, seconds_max: float) -> bool:
     """Wait for the directory's lock to be released. Return False on timeout."""
     deadline = time.monotonic() + seconds_max

@@ -107,7 +107,7 @@ def boreal(*arguments: object) -> Result:
 
 
 def run(*arguments: object, **variables: str) -> None:
-    command = [sys.executable, "-m", "deploy.cli", *map(str, arguments)]
+    command = [sys.executable, "-m", "tests.member", "deploy.cli", *map(str, arguments)]
     subprocess.run(command, check=True, env=foreign_environment() | variables)
 
 

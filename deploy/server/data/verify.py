@@ -24,7 +24,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from deploy.server.data.view_consumer import BASE_NAME, FetchBase, archive_of, require_history
-from deploy.server.data_directory import VERIFY_PREFIX, lock
+from deploy.server.data_directory import VERIFY_PREFIX, lock, remove_verification_copies
 from frontend.sql.ddl.maintenance.integrity import NAMED_MAX, Integrity, check_integrity
 from journal.errors import CorruptData
 from journal.event import Event
@@ -183,8 +183,14 @@ def verify_directory(directory: Path, fetch_base: FetchBase | None = None) -> Re
         raise FileNotFoundError(
             f"{directory} holds no journal; run `boreal data verify --data DIR` with a node's data directory"
         )
-    with lock(directory):
-        return _verify(directory, fetch_base)
+
+    # The files are closed before the directory is unlocked, because a node may be waiting to open them.
+    with lock(directory), closing(verify_journal(real_environment().disk, str(directory / "journal"))) as log:
+        remove_verification_copies(directory)
+        if _has_only_journal(directory, log):
+            return Report(log.first_position, log.position, 0, 0, log.hash.hex(), has_tables=False, has_view=False)
+        with closing(StorageView(directory / "view", bounds=NO_KEYS)) as view:
+            return _verify(directory, log, view, fetch_base)
 
 
 def is_storage_node(directory: Path) -> bool:
@@ -222,12 +228,7 @@ def replica_problems(view: StorageView) -> list[str]:
     ]
 
 
-def _verify(directory: Path, fetch_base: FetchBase | None) -> Report:
-    log = verify_journal(real_environment().disk, str(directory / "journal"))
-    if _has_only_journal(directory, log):
-        with closing(log):
-            return Report(log.first_position, log.position, 0, 0, log.hash.hex(), has_tables=False, has_view=False)
-    view = StorageView(directory / "view", bounds=NO_KEYS)
+def _verify(directory: Path, log: EventLog, view: StorageView, fetch_base: FetchBase | None) -> Report:
     with tempfile.TemporaryDirectory(prefix=VERIFY_PREFIX, dir=directory) as temporary:
         fresh = Path(temporary) / "view"
         if fetch_base is not None and (address := archive_of(directory)):
@@ -237,20 +238,21 @@ def _verify(directory: Path, fetch_base: FetchBase | None) -> Report:
             )
         elif (directory / BASE_NAME).exists():
             copy_durably(directory / BASE_NAME, fresh)
-        replayed = StorageView(fresh, bounds=view.bounds)
-        for _ in replayed.trim(*view.bounds):  # the member may have been killed while it gave up its tables
-            pass
-        base = replayed.frontier.position
-        if base < log.first_position - 1:
-            raise CorruptData(
-                f"{directory / BASE_NAME} is at position {base}, and the journal begins at {log.first_position}"
-            )
-        apply_all(replayed, _between(log, base, view.frontier.position))
-        differences = compare(view, replayed)
-        replayed.close()
+
+        with closing(StorageView(fresh, bounds=view.bounds)) as replayed:
+            for _ in replayed.trim(*view.bounds):  # the member may have been killed while it gave up its tables
+                pass
+            base = replayed.frontier.position
+            if base < log.first_position - 1:
+                raise CorruptData(
+                    f"{directory / BASE_NAME} is at position {base}, and the journal begins at {log.first_position}"
+                )
+            apply_all(replayed, _between(log, base, view.frontier.position))
+            differences = compare(view, replayed)
+
         has_tables = view.bounds == ALL_KEYS
         integrity = check_integrity(view, Path(temporary) / "keys") if has_tables else Integrity()
-    report = Report(
+    return Report(
         log.first_position,
         log.position,
         base,
@@ -260,9 +262,6 @@ def _verify(directory: Path, fetch_base: FetchBase | None) -> Report:
         integrity,
         has_tables,
     )
-    view.close()
-    log.close()
-    return report
 
 
 def _has_only_journal(directory: Path, log: EventLog) -> bool:

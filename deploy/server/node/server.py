@@ -60,12 +60,12 @@ from deploy.server.data_directory import (
     LOCK_NAME,
     SCRATCH_PREFIX,
     SECONDARIES_NAME,
-    VERIFY_PREFIX,
     lock,
     make_private,
     refuse_other_role,
     refuse_unfinished,
     remove_abandoned_scratch,
+    remove_verification_copies,
 )
 from deploy.server.debug.node_state import Picture, capture_node_state
 from deploy.server.monitoring.diagnostics import NO_STORAGE_NODE, problems_of, storage_problems
@@ -266,10 +266,7 @@ class Node:
         refuse_unfinished(directory)
         refuse_other_role(directory, config.node.kind)
         make_private(directory)
-        for left in directory.glob(
-            f"{VERIFY_PREFIX}*"
-        ):  # `boreal data verify` was killed, and erasure would miss its copy
-            shutil.rmtree(left, ignore_errors=True)
+        remove_verification_copies(directory)
         self._prepare_secondaries_directory()
         self._tls = load_tls(config)  # under the lock, because it may create or renew certificates
         context.peer_tls = _peer_tls(config.node, is_hosted=bool(context.hosted_as))

@@ -16,7 +16,6 @@ from deploy.server.data.verify import is_storage_node, verify_directory, verify_
 from deploy.server.data.view_consumer import BASE_NAME, VIEW_NAME
 from deploy.server.data_directory import lock
 from deploy.server.keys.directory import unlock_for_command
-from deploy.tools.cli.errors import exit_on_sigterm
 from journal.errors import BorealError, CorruptData
 from storage.file_check import check_files
 from storage.ranges.replica_files import RANGES_NAME
@@ -26,10 +25,11 @@ from storage.ranges.replica_files import RANGES_NAME
 @click.option("--data", type=click.Path(path_type=Path), required=True)
 def check(data: Path) -> None:
     """Verify a sleeping node. Exit with EX_DATAERR only for damaged files, and with EX_TEMPFAIL to be run again."""
+    # SIGTERM ends the process at once, so that the kernel releases the locks of the directory and of RocksDB together.
+    # A node that wakes waits only for the first.
     try:
-        with exit_on_sigterm():
-            unlock_for_command(data)
-            _check(data)
+        unlock_for_command(data)
+        _check(data)
     except (BorealError, OSError) as error:
         click.echo(error)
         if isinstance(error, CorruptData):

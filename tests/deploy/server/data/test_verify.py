@@ -17,6 +17,7 @@ import psycopg
 import pytest
 
 from deploy.server.data.verify import verify_directory
+from deploy.server.data_directory import VERIFY_PREFIX
 from frontend.sql.ddl.maintenance import integrity
 from frontend.sql.ddl.maintenance.integrity import check_integrity
 from journal.errors import CorruptData
@@ -288,3 +289,23 @@ def test_erased_entries_are_found_and_repaired(tmp_path: Path, statement: str) -
     assert {violation.name for violation in found.violations} == REPAIRS[statement]
     assert found.tables_to_reindex == [("postgres", "public.t")] * bool(REPAIRS[statement])
     assert found.skipped == ["postgres: public.t: routine_predicate (rows without entries)"]
+
+
+def test_a_failed_verification_closes_the_view_before_it_unlocks_the_directory(
+    healthy: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fail(*_: object) -> None:
+        raise OSError("the disk is full")
+
+    monkeypatch.setattr("deploy.server.data.verify.compare", fail)
+    with pytest.raises(OSError, match="the disk is full") as failure:
+        verify_directory(healthy)
+    monkeypatch.undo()
+    assert failure.tb is not None  # It still refers to the view.
+    assert verify_directory(healthy).ok
+
+
+def test_a_verification_deletes_the_copy_of_one_that_was_killed(healthy: Path) -> None:
+    (left := healthy / f"{VERIFY_PREFIX}killed" / "view").mkdir(parents=True)
+    assert verify_directory(healthy).ok
+    assert not left.parent.exists()
