@@ -68,7 +68,7 @@ class Recovered:
         applied: The last Raft entry whose events are all in the event log.
         mark: Whether the node stopped during catch-up from a feed and must resume it. In that case the event log may be
             ahead of the Raft log.
-        is_empty: True if nothing has ever been written to this directory.
+        is_empty: True if the directory has never received an entry or event.
     """
 
     snapshot: Snapshot
@@ -146,9 +146,12 @@ def recover(disk: Disk, settings: ReplicaSettings, *, has_peers: bool = False, i
 
     # The snapshot may be ahead of the last event, because some entries have no events.
     applied = max(snapshot.raft_index, events.raft_index)
-    is_new = settings.joining and log.last_index <= 1
+
+    # pysyncobj puts one entry into an empty log, and a joining node may have stopped between that and its marker.
+    has_no_entries = log.last_index <= 1
+    is_new = settings.joining and has_no_entries
     mark = read_mark(disk, directory, if_damaged=CatchUpMarker.JOINING if is_new else CatchUpMarker.BEHIND)
-    is_empty = not applied and not log.last_index and mark is CatchUpMarker.NONE
+    is_empty = not applied and has_no_entries and mark is CatchUpMarker.NONE
     machine = StateMachine(events, adjudicator_for(events, settings), lambda index: load_fragment(log, index))
 
     # An interrupted catch-up starts again, and sets all of this at its end.

@@ -347,6 +347,25 @@ def test_from_one_voter_to_three() -> None:
     run(work())
 
 
+@pytest.mark.parametrize("loss", list(Loss))
+def test_a_joining_member_that_stops_before_it_has_written_its_marker_still_joins(loss: Loss) -> None:
+    async def work() -> None:
+        cluster = Cluster(1, 2)
+        await cluster.start(0)
+        await fill(cluster, 1, 10)
+        cluster.disks[1].fail("create", errno.ENOSPC, path="catching-up")
+        with pytest.raises(NodeFatal, match="catching-up"):
+            raise await (await cluster.start(1, joining=True)).lifetime.failed
+        await cluster.crash(1, loss)
+
+        joining = await cluster.start(1, joining=True)
+        assert "node-1" not in joining.membership.configuration.voters  # It must not take itself for a founder.
+        await reached(joining, 10)
+        await cluster.stop()
+
+    run(work())
+
+
 def test_single_voter_with_a_learner_commits_right_after_its_fsync() -> None:
     async def work() -> None:
         # Timer ticks are 125 ms apart.
