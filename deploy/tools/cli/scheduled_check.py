@@ -25,8 +25,8 @@ from storage.ranges.replica_files import RANGES_NAME
 @click.option("--data", type=click.Path(path_type=Path), required=True)
 def check(data: Path) -> None:
     """Verify a sleeping node. Exit with EX_DATAERR only for damaged files, and with EX_TEMPFAIL to be run again."""
-    # SIGTERM ends the process at once, so that the kernel releases the locks of the directory and of RocksDB together.
-    # A node that wakes waits only for the first.
+    # SIGTERM has no handler, so that the kernel releases the locks of the directory and of RocksDB together. A node
+    # that wakes waits only for the first.
     try:
         unlock_for_command(data)
         _check(data)
