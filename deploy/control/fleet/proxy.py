@@ -23,7 +23,7 @@ from deploy.control import machine
 from deploy.control.fleet.context import HostContext
 from deploy.control.fleet.host_keys import PROXY
 from deploy.control.fleet.links import Unavailable
-from deploy.control.fleet.state import Node
+from deploy.control.fleet.state import Node, Placement
 from deploy.control.service.channel import BUSY_SHARES, Client, Evacuate, NodeLoad, Shed
 from deploy.control.service.clusters import Cluster, cluster_of, peer_endpoint
 from deploy.control.service.proxy_slots import ProxySlots
@@ -146,7 +146,16 @@ class Proxy:
         if not self._links.is_up(self._links.name):
             message = "unable to accept connection, the service is shutting down"
             return SqlError("57P03", message, hint="Use another host, or check the hosts with `boreal status`.")
-        return None if self._loads.is_available(self._state.placements[cluster.placement]) else stranded()
+        placement = self._state.placements[cluster.placement]
+        if self._loads.is_available(placement):
+            return None
+        if self._has_only_node(placement):
+            return SqlError("08006", "the cluster does not respond")
+        return stranded()
+
+    def _has_only_node(self, placement: Placement) -> bool:
+        """Check whether a cluster is one node on this host. If that is silent, clients can only wait for it."""
+        return [node.host for node in placement.all_nodes] == [self._links.name]
 
     def cancel(self, process_id: int, secret: int) -> None:
         """Pass a CancelRequest to all hosts, because it does not name its cluster."""
@@ -202,7 +211,8 @@ class Proxy:
             node
             for node in placement.all_nodes
             if node.runs_sql and node.state == "member" and links.is_up(node.host)
-            if not (links.present[node.host].is_outdated or self._loads.of(node).is_stranded)
+            if not links.present[node.host].is_outdated
+            if not self._loads.of(node).is_stranded or self._has_only_node(placement)
             if node.slot.role == "full" or needs_gateway or self._loads.of(node).is_ready
         ]
         nodes = [node for node in nodes if links.can_run(node.host, placement)] or nodes

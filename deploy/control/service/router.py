@@ -352,8 +352,9 @@ class Router:
     def _require_service(self, identifier: str) -> None:
         """Raise SqlError if the cluster cannot work through this host, so that the driver tries its next one."""
         refusal = self._supervisor.refusal(identifier)
-        # The status of the cluster (08004) may be outdated here. `hand_over` refreshes it, and checks it again.
-        if refusal is not None and refusal.sqlstate != "08004":
+        # The other errors are left to `hand_over`. It refreshes the status of the cluster (08004), which may be
+        # outdated here, and passes the client to a silent node if no other exists (08006).
+        if refusal is not None and refusal.sqlstate == "57P03":
             raise refusal
 
 

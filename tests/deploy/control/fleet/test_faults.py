@@ -8,8 +8,10 @@ import shutil
 import signal
 import socket
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import httpx2
 import psycopg
 import pytest
 
@@ -155,3 +157,18 @@ def test_a_deletion_reaches_a_host_that_crashed_during_the_adoption(tmp_path: Pa
         with pytest.raises(psycopg.OperationalError, match="does not exist"):
             fleet.connect(1, cluster, key=plain.key)
         until(lambda: not record.parent.exists())
+
+
+def test_a_login_waits_for_a_silent_node_that_is_the_only_one(tmp_path: Path) -> None:
+    with Service(tmp_path) as service, ThreadPoolExecutor(1) as pool:
+        cluster = service.client().create_cluster()
+        health_check = f"{service.addresses.api_url}/ready/{cluster['identifier']}"
+        with service.connect(cluster) as session, session.transaction():  # The transaction keeps the cluster awake.
+            node = int((service.directory / "clusters" / cluster["identifier"] / "data/lock").read_text())
+            time.sleep(2)  # for its first report
+            os.kill(node, signal.SIGSTOP)
+            until(lambda: httpx2.get(health_check, timeout=None, trust_env=False).status_code == 503)
+            login = pool.submit(service.connect, cluster)
+            time.sleep(1)
+            os.kill(node, signal.SIGCONT)
+            login.result().close()

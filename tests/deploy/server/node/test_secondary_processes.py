@@ -687,8 +687,9 @@ def test_encryption_and_revocation(tmp_path: Path) -> None:
         assert int(Path(f"/proc/{worker.pid}/coredump_filter").read_text(), 16) == 0
         with sessions(node, 2) as (_, other):
             other.execute("CREATE TABLE t (id int PRIMARY KEY, v text); BEGIN")
-            for first in range(0, 6000, 1000):
-                rows = f"SELECT g, %s || repeat(md5(g::text), 200) FROM generate_series({first}, {first + 999}) g"
+            body = "repeat(md5(g::text), CASE WHEN mod(g, 100) = 0 THEN 200 ELSE 1 END)"  # Long ones go to a log.
+            for first in range(0, 60_000, 10_000):
+                rows = f"SELECT g, %s || {body} FROM generate_series({first}, {first + 9999}) g"
                 other.execute(f"INSERT INTO t {rows}".encode(), [mark])
             eventually(lambda: any(path.stat().st_size for path in node.data.glob("workers/1/transactions/**/*.sst")))
             assert not disk.readable([mark])
