@@ -192,7 +192,7 @@ def clusters_bytes(service: Service) -> int:
     return total
 
 
-def sleeping(service: Service, count: int, rest_seconds: float = 30.0) -> Figures:
+def sleeping(service: Service, count: int, rest_seconds: float = 60.0) -> Figures:
     """Create `count` clusters, write 1,000 rows to each, let them sleep, and wake up to 20 of them again."""
     clusters, creations, wakes, sizes = [], [], [], []
     for _ in range(count):
@@ -206,11 +206,14 @@ def sleeping(service: Service, count: int, rest_seconds: float = 30.0) -> Figure
     wait_until(lambda: not service.awake())
     service.api.close()  # the service checks open connections once a second, and once more after the last one
     time.sleep(min(rest_seconds, 2.0))
-    rates = []
-    for _ in range(3):  # One period may include the ledger's commit, and another the search for due verifications.
+
+    # The host's periodic steps slow down during the first two periods. Another may include the ledger's commit, those
+    # steps, or the search for due verifications.
+    rates, period_seconds = [], rest_seconds / 6
+    for _ in range(6):
         before = cpu_time_seconds(service.process.pid)
-        time.sleep(rest_seconds / 3)
-        rates.append(3000 * (cpu_time_seconds(service.process.pid) - before) / rest_seconds)
+        time.sleep(period_seconds)
+        rates.append(1000 * (cpu_time_seconds(service.process.pid) - before) / period_seconds)
     disk_bytes = clusters_bytes(service)
     for cluster in clusters[:20]:
         login = service.login(cluster)
