@@ -293,6 +293,7 @@ OPERATOR_GAUGES = (
     "boreal_clock_distrusted", "boreal_journal_held", "boreal_journal_event_bytes", "boreal_lock_waiting",
     "boreal_oldest_snapshot_age_seconds", "process_resident_memory_bytes", "boreal_archive_lag_seconds",
     "boreal_archive_failing", "boreal_history_ratio", "boreal_clock_ahead_seconds", "boreal_clock_expiry_lag_seconds",
+    "boreal_member_slow", "boreal_member_delayed", "boreal_scrub_problems", "boreal_scrub_timestamp_seconds",
 )  # fmt: skip
 Series = tuple[Label, Annotated[tuple[tuple[Label, Label], ...], msgspec.Meta(max_length=8)]]
 """The name of a time series, and the names and values of its labels."""

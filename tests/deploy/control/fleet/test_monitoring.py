@@ -85,11 +85,17 @@ def test_prometheus_evaluates_every_rule_and_alerts_fire(tmp_path: Path) -> None
     (target := tmp_path / "backups").mkdir()
     with (
         small_disk(tmp_path / "0", 4000) as resize,
+        small_disk(tmp_path / "1", 4000),  # One of the two has a member.
         Fleet(tmp_path, *[EAST] * 4, backup_target=str(target), backup_seconds=15, **SETTINGS) as fleet,
         Prometheus(fleet).running() as prometheus,
     ):
         shop = Shop(fleet, fleet.client().create_cluster())
-        shop.fill()  # the cluster gets storage nodes
+
+        # Some series come from storage nodes, which a cluster gets when it outgrows its account's share of a disk.
+        ask(fleet.data(0), SET_QUOTAS, (DEFAULT_ACCOUNT, {"share_percent": 1}))
+        shop.run("CREATE TABLE bulk AS SELECT g, repeat(md5(g::text), 30) FROM generate_series(1, 6000) g")
+        shop.wait("storage nodes", lambda: shop.run("SELECT 1") and len(shop.extras("storage")) >= 2)
+        ask(fleet.data(0), SET_QUOTAS, (DEFAULT_ACCOUNT, {"share_percent": 100}))
         with prometheus.expecting("BorealAccountNearQuota"):
             ask(fleet.data(0), SET_QUOTAS, (DEFAULT_ACCOUNT, {"clusters": 1}))
         missing = {each.name for _, query in QUERIES for each in selectors(query)} - OF_GATEWAYS

@@ -17,6 +17,7 @@ from grafana_foundation_sdk.cog.plugins import register_default_plugins
 from grafana_foundation_sdk.models.dashboard import Dashboard
 from promql_parser import Expr, VectorSelector, parse, walk
 
+from deploy.control.service.channel import COUNTERS, GAUGES, HOST_COUNTERS, OPERATOR_GAUGES
 from deploy.control.service.metrics import SERVICE_GAUGES
 from deploy.server.monitoring.alerts import ALERTS
 from deploy.server.monitoring.dashboard import dashboard, dashboard_file
@@ -51,6 +52,19 @@ def test_queries_use_only_existing_metrics(name: str, expression: str) -> None:
     asked = selectors(expression)
     assert asked
     assert {selector.name for selector in asked} <= {*SERIES, *SERVICE_GAUGES, "up"}
+
+
+OF_THE_HOST = (
+    "boreal_disk_size_bytes", "boreal_disk_free_bytes", "boreal_disk_room_bytes", "boreal_disk_until_full_seconds",
+    "boreal_certificate_expires_timestamp_seconds", "boreal_backup_timestamp_seconds", "boreal_backup_overdue",
+)  # fmt: skip
+"""The metrics of a node that a host measures itself."""
+
+
+@pytest.mark.parametrize(("name", "expression"), QUERIES)
+def test_a_fleet_exports_the_metrics_of_each_query(name: str, expression: str) -> None:
+    asked = {SERIES[each.name].name for each in selectors(expression) if each.name in SERIES}
+    assert asked <= {*COUNTERS, *HOST_COUNTERS, *GAUGES, *OPERATOR_GAUGES, *OF_THE_HOST}
 
 
 def test_names_are_unique() -> None:
