@@ -150,7 +150,7 @@ def test_an_agent_commits_on_a_branch_and_gains_nothing(source: Server) -> None:
     with disposable_branch(source.data, "postgres", "postgres", "dsql-strict") as connect:
         client = connect({})
         with pytest.raises(psycopg.OperationalError, match="pg_hba"):
-            psycopg.connect(host="127.0.0.1", port=client._target.port, user="postgres")
+            psycopg.connect(host="127.0.0.1", port=int(client.pgconn.port), user="postgres")
         client.close()
 
 

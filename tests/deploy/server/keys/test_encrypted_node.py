@@ -76,8 +76,9 @@ def test_marked_values_on_the_disk(disk: Disk, node: Server, tmp_path: Path, is_
     _fill(node)
     with node.connect() as connection, connection.transaction(force_rollback=True):
         connection.execute("SET work_mem = '64kB'")
-        for first in range(0, 6000, 1000):  # more than the spill's own write buffer holds
-            rows = f"SELECT g, g, %s || repeat(md5(g::text), 200) FROM generate_series({first}, {first + 999}) g"
+        body = "repeat(md5(g::text), CASE WHEN mod(g, 100) = 0 THEN 200 ELSE 1 END)"  # Long ones go to a log.
+        for first in range(0, 60_000, 10_000):  # more than the spill's own write buffer holds
+            rows = f"SELECT g, g, %s || {body} FROM generate_series({first}, {first + 9999}) g"
             connection.execute(f"INSERT INTO t {rows}", (LARGE,))
         eventually(lambda: any(path.stat().st_size for path in (node.data / "transactions").rglob("*.sst")))
         connection.execute(
