@@ -41,8 +41,6 @@ SILENT_GAP_SECONDS_MAX = 10.0
 MISSED_AIMS = {"region has 8 kB/s": 10.0, "region loses 20% of packets": 8.0, "region 1 s slower": 5.0}
 """The bounds for faults of the leader's region that miss the aim. Noticing a slow leader takes about 4 s."""
 SLOW_SECONDS_MAX = 15.0
-RECONNECTING = ("region has 8 kB/s", "follower")
-"""A case that misses this aim. Each time the slow node's link opens again, an UPDATE elsewhere waits for its tokens."""
 IN_CI = {("one link cut", "leader"), ("region slower by 0.4, 0.8 and 1.5 s", "leader")}
 
 
@@ -63,9 +61,7 @@ def test_a_fault_costs_little(kind: str, role: str) -> None:
             assert figures.gap_seconds <= SILENT_GAP_SECONDS_MAX
 
         # A client of a struck link has a longer way for as long as the fault lasts.
-        if not figures.is_struck and (kind, role) == RECONNECTING:
-            assert figures.median_seconds <= 0.1
-        elif not figures.is_struck and not kind.startswith("one link"):
+        if not figures.is_struck and not kind.startswith("one link"):
             assert figures.slow_seconds <= SLOW_SECONDS_MAX
 
 
