@@ -15,6 +15,7 @@ import httpx2
 import psycopg
 import pytest
 
+from deploy.control.service.supervisor import LATE_SECONDS
 from deploy.control.service.wake_file import read_wake_time
 from tests.deploy.control.fleet.fleets import EAST, OHIO, WEST, Fleet, boreal, until
 from tests.deploy.control.service.aws import QUICKLY, Service, refused
@@ -165,9 +166,14 @@ def test_a_login_waits_for_a_silent_node_that_is_the_only_one(tmp_path: Path) ->
         health_check = f"{service.addresses.api_url}/ready/{cluster['identifier']}"
         with service.connect(cluster) as session, session.transaction():  # The transaction keeps the cluster awake.
             node = int((service.directory / "clusters" / cluster["identifier"] / "data/lock").read_text())
-            time.sleep(2)  # for its first report
-            os.kill(node, signal.SIGSTOP)
-            until(lambda: httpx2.get(health_check, timeout=None, trust_env=False).status_code == 503)
+
+            # A node counts as silent only after its first report, which a slow machine may delay.
+            while httpx2.get(health_check, timeout=None, trust_env=False).status_code != 503:
+                os.kill(node, signal.SIGCONT)
+                time.sleep(2)
+                os.kill(node, signal.SIGSTOP)
+                time.sleep(LATE_SECONDS + 1)
+
             login = pool.submit(service.connect, cluster)
             time.sleep(1)
             os.kill(node, signal.SIGCONT)
