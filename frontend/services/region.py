@@ -18,7 +18,8 @@ partition two nodes may both have the role, so nothing that must be correct can 
 process always has the role, also while it stalls, because its secondary processes can commit nothing without it.
 
 **Other regions.** Their SQL nodes have `distant_links`, which serve the locks (`frontend.locks.peers`), signals
-and the views of sessions, locks and statements.
+and the views of sessions, locks and statements. A slow member that has lost its quorum makes no new link. It serves no
+client, and each link would make the other region's writers wait for its tokens until the link broke again.
 """
 
 from __future__ import annotations
@@ -93,6 +94,7 @@ class Region:
         sought: The nodes to which `seek` is still connecting, those of other regions to which `join` is, and those
             whose link has just broken, while the first attempt to connect again lasts.
         has_distant_nodes: Whether another region has had a SQL node since this node started.
+        is_slow: Checks whether the members have judged this node slow (`journal.raft.slowness`).
         on_change: Called when the links or `sought` may have changed.
         lost_at: The monotonic time, in seconds, at which each recently lost node was lost, by name.
         left_at: The same for the nodes of all regions that have recently stopped on purpose.
@@ -120,6 +122,7 @@ class Region:
         self.distant_links: dict[str, Channel] = {}
         self.sought: set[str] = set()
         self.has_distant_nodes = False
+        self.is_slow: Callable[[], bool] = lambda: False
         self.on_change: Callable[[], None] = lambda: None
         self.lost_at: dict[str, float] = {}
         self.left_at: dict[str, float] = {}
@@ -142,6 +145,15 @@ class Region:
     @property
     def _all_links(self) -> dict[str, Channel]:
         return self.links | self.distant_links
+
+    @property
+    def _is_cut_off(self) -> bool:
+        """Check whether this node has had no quorum for a while, which is also true after this process was paused."""
+        return self._monotonic() - self._quorum_at > SILENT_SECONDS
+
+    @property
+    def _refuses_distant_links(self) -> bool:
+        return self._is_cut_off and self.is_slow()
 
     def lock_links(self) -> dict[str, Channel]:
         """Return the links to the nodes of all regions that exchange lock tokens, by name."""
@@ -241,8 +253,7 @@ class Region:
             is_ready: Whether it can read tables. The coordinator runs the cluster-wide jobs, which need to.
         """
         now = self._monotonic()
-        is_cut_off = now - self._quorum_at > SILENT_SECONDS  # also true after this process was paused
-        if is_cut_off or not is_ready or self._own.since_us == _NEVER_US:
+        if self._is_cut_off or not is_ready or self._own.since_us == _NEVER_US:
             self._own.since_us = self.wall_us() if has_quorum and is_ready else _NEVER_US
         if has_quorum:
             self._quorum_at = now
@@ -274,7 +285,8 @@ class Region:
         """Start connecting to the nodes of other regions that have no link, and return their names."""
         peers = {**others, **self._distant_roster()}
         self.has_distant_nodes |= bool(peers)
-        self._connect(peers)
+        if not self._refuses_distant_links:
+            self._connect(peers)
         return self._connecting.keys() & peers.keys()
 
     def _connect(self, peers: Mapping[str, Peer]) -> list[asyncio.Task[_State | None]]:
@@ -327,6 +339,8 @@ class Region:
         if name in links and self._states[name].started_us != state.started_us:
             links[name].close()
             self._end_link(name, links[name])
+        if name not in links and is_distant and self._refuses_distant_links:
+            channel.close()
         if name not in links and not channel.is_closed:
             links[name], channel.may_be_silent = channel, name == self.fixed_coordinator
             channel.on_closed.append(partial(self._on_closed, name))

@@ -11,6 +11,8 @@ from dataclasses import replace
 from functools import wraps
 from random import Random
 
+import pytest
+
 from frontend.services.region import JOIN_SECONDS_MAX, Region
 from journal.channel import SILENT_SECONDS, Endpoint, Kind
 from journal.configuration import Peer
@@ -42,14 +44,17 @@ class Network:
         finally:
             self.loop.close()
 
-    async def start(self, *names: str) -> None:
+    async def start(self, *names: str, region: str = "north", distant: str = "") -> None:
+        """Start nodes. Each letter of `distant` names a node of another region."""
+        others = {name: Peer(name, name, 1) for name in distant}
         for name in names:
             await self.stop(name)
-            endpoint = Endpoint(replace(_HOST, network=self.network.of(name)), "shop", name, "north")
+            endpoint = Endpoint(replace(_HOST, network=self.network.of(name)), "shop", name, region)
             await endpoint.listen(name, 1)
             self.endpoints[name], self.roster[name] = endpoint, Peer(name, name, 1)
-            time = self.loop.time
-            self.nodes[name] = Region(name, endpoint, self.roster.copy().copy, time, lambda: int(time() * 1e6))  # noqa: B023
+            roster = {each: peer for each, peer in self.roster.items() if each not in others}
+            time, wall_us = self.loop.time, lambda: int(self.loop.time() * 1e6)
+            self.nodes[name] = Region(name, endpoint, roster.copy, time, wall_us, 0, others.copy)
             await self.nodes[name].join()
             await asyncio.sleep(0.001)
 
@@ -185,3 +190,29 @@ async def test_nodes_that_connect_to_each_other_concurrently_keep_their_links(ne
     await network.pass_seconds(2 * SILENT_SECONDS)
     assert (one.links["b"], other.links["a"]) == links
     assert network.coordinators() == "aa"
+
+
+@pytest.mark.parametrize("is_slow", [False, True])
+@pytest.mark.parametrize("has_quorum", [False, True])
+def test_only_a_slow_node_without_a_quorum_refuses_new_links_to_other_regions(is_slow: bool, has_quorum: bool) -> None:
+    async def scenario() -> None:
+        await network.start("a", distant="b")
+        await network.start("b", region="south", distant="a")
+        a, b = network.nodes.values()
+        b.is_slow = lambda: is_slow
+        network.without_quorum = set() if has_quorum else {"b"}
+        await network.pass_seconds(int(SILENT_SECONDS) + 2)
+        assert a.distant_links, "an existing link has ended"
+
+        a.distant_links["b"].close()
+        await network.pass_seconds(3)
+        assert bool(a.distant_links) == bool(b.distant_links) == (has_quorum or not is_slow)
+        assert not a.sought | b.sought
+
+        network.without_quorum.clear()
+        await network.pass_seconds(1)
+        assert a.lock_links().keys() == {"b"}
+        assert b.lock_links().keys() == {"a"}
+
+    network = Network()
+    network.run(scenario())
