@@ -45,6 +45,8 @@ def run(client: Client, portal: Portal, row_count_max: int, sync_follows: bool) 
     if client.block.state is FAILED and (node is None or not is_transaction_exit(node)):
         raise in_failed_transaction()
     simple_query.begin_statement(client)
+    if not sync_follows:  # The client may pause before the next statement of the transaction.
+        client.context.take_timestamps()
     if planned is None:
         assert node is not None
         assert prepared is not None

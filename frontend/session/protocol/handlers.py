@@ -814,7 +814,7 @@ class Session(Client):
             meter = self.meter
             reading = meter.seconds, meter.read, meter.written
             try:
-                self._execute_inline(found, planned)
+                self._execute_inline(found, planned, sync_follows)
             except BaseException as end:
                 # A statement that must wait, or has been offloaded, goes on as a task. Errors are re-raised.
                 self._continue_as_task(statement, end, commits=False)
@@ -842,10 +842,13 @@ class Session(Client):
         self._plain_seconds_max = 0.0  # as above
         self._start_statement(extended_query.run(self, found, row_count_max, sync_follows), sql, alias)
 
-    def _execute_inline(self, portal: Portal, planned: PlannedStatement) -> None:
+    def _execute_inline(self, portal: Portal, planned: PlannedStatement, sync_follows: bool) -> None:
         self.meter.start()
         in_block = self.block.state.in_block
         self.context.begin_statement(in_block or self.block.transaction is not None)
+        if not (in_block or sync_follows):  # More statements may follow, with the same now() and the same snapshot.
+            self.context.take_timestamps()
+            self.block.current()
         portal.exhausted = portal.finished = True
         portal.state = self.runner.state
         rows = self.runner.run_inline(planned, portal.parameters)

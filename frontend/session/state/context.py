@@ -137,6 +137,10 @@ class SessionContext:
         """Fix the value of now() at BEGIN."""
         self.statement_us = self.transaction_us = postgres_now()
 
+    def take_timestamps(self) -> None:
+        """Read the clock for the current statement now, instead of when a timestamp is first needed."""
+        self.statement_us = self.statement_timestamp
+
     @property
     def statement_timestamp(self) -> int:
         if not self.statement_us:

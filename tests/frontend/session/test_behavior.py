@@ -17,6 +17,7 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime
+from functools import partial
 
 import psycopg
 import pytest
@@ -793,3 +794,33 @@ def test_an_implicit_transaction_starts_before_the_waits_of_its_first_statement(
                 with connection.pipeline():
                     _, cursor = [connection.execute(each.encode()) for each in statements]
             assert cursor.fetchall() == [(True,)]
+
+
+_FIRST_IN_PIPELINE = {
+    "constant": "SELECT 1",
+    "point read": "SELECT v FROM pipelined WHERE id = 1",
+    "scan": "SELECT sum(v) FROM pipelined",
+    "point write": "UPDATE pipelined SET v = v WHERE id = 2 RETURNING v",
+    "larger write": "UPDATE pipelined SET v = v WHERE id > 1 RETURNING v",
+}
+
+
+@pytest.mark.parametrize("first", _FIRST_IN_PIPELINE)
+@pytest.mark.parametrize("server", ["boreal", "oracle"])
+def test_a_pipeline_has_the_time_and_the_snapshot_of_its_first_statement(
+    request: pytest.FixtureRequest, server: str, first: str
+) -> None:
+    connect = partial(psycopg.connect, request.getfixturevalue(server).dsn, autocommit=True)
+    later = b"SELECT clock_timestamp() - now() >= '0.01 s', v FROM pipelined WHERE id = 1"
+    with connect() as connection, connect() as other:
+        other.execute("CREATE TABLE pipelined (id int PRIMARY KEY, v int); INSERT INTO pipelined VALUES (1, 0), (2, 0)")
+        connection.execute("SET default_transaction_isolation = 'repeatable read'")
+        try:
+            for value in range(8):  # Cached plans and prepared statements take other paths.
+                with connection.pipeline():
+                    connection.execute(_FIRST_IN_PIPELINE[first].encode()).fetchall()
+                    other.execute("UPDATE pipelined SET v = v + 1 FROM pg_sleep(0.02) WHERE id = 1")
+                    cursor = connection.execute(later)
+                assert cursor.fetchall() == [(True, value)]
+        finally:
+            other.execute("DROP TABLE pipelined")
