@@ -94,7 +94,7 @@ class Region:
         sought: The nodes to which `seek` is still connecting, those of other regions to which `join` is, and those
             whose link has just broken, while the first attempt to connect again lasts.
         has_distant_nodes: Whether another region has had a SQL node since this node started.
-        is_slow: Checks whether the members have judged this node slow (`journal.raft.slowness`).
+        is_congested: Checks whether this node is a slow member (`journal.raft.slowness`) that has no quorum now.
         on_change: Called when the links or `sought` may have changed.
         lost_at: The monotonic time, in seconds, at which each recently lost node was lost, by name.
         left_at: The same for the nodes of all regions that have recently stopped on purpose.
@@ -122,7 +122,7 @@ class Region:
         self.distant_links: dict[str, Channel] = {}
         self.sought: set[str] = set()
         self.has_distant_nodes = False
-        self.is_slow: Callable[[], bool] = lambda: False
+        self.is_congested: Callable[[], bool] = lambda: False
         self.on_change: Callable[[], None] = lambda: None
         self.lost_at: dict[str, float] = {}
         self.left_at: dict[str, float] = {}
@@ -153,7 +153,7 @@ class Region:
 
     @property
     def _refuses_distant_links(self) -> bool:
-        return self._is_cut_off and self.is_slow()
+        return self._is_cut_off and self.is_congested()
 
     def lock_links(self) -> dict[str, Channel]:
         """Return the links to the nodes of all regions that exchange lock tokens, by name."""
@@ -365,7 +365,8 @@ class Region:
         """Connect again immediately. A link also breaks when its route changes, and the locks should outlast that."""
         if self._all_links.get(name) is not link:
             return
-        peer = {**self._roster(), **self._distant_roster()}.get(name)
+        distant = {} if self._refuses_distant_links else self._distant_roster()
+        peer = {**self._roster(), **distant}.get(name)
         if peer is not None:
             self.sought.add(name)
         self._end_link(name, link)

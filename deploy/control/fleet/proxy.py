@@ -154,8 +154,8 @@ class Proxy:
         return stranded()
 
     def _has_only_node(self, placement: Placement) -> bool:
-        """Check whether a cluster is one node on this host. If that is silent, clients can only wait for it."""
-        return [node.host for node in placement.all_nodes] == [self._links.name]
+        """Check whether a cluster is one node on a host that is up. If that node is silent, clients can only wait."""
+        return [self._links.is_up(node.host) for node in placement.all_nodes] == [True]
 
     def cancel(self, process_id: int, secret: int) -> None:
         """Pass a CancelRequest to all hosts, because it does not name its cluster."""

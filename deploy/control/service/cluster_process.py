@@ -95,6 +95,7 @@ from deploy.server.node.member import Member
 from deploy.server.node.process import unlock_data
 from deploy.server.node.recovery import continue_member
 from deploy.server.node.server import Node
+from deploy.server.node.sql_part import MEASURE_SECONDS_MAX
 from frontend.offload.channel import Channel
 from frontend.wire.listener import Listener
 from journal.errors import (
@@ -553,7 +554,7 @@ class _ClusterProcess:
             await wait_for_quorum(node.member)
         if node.sql is not None:
             if node.member is None:  # it can measure the databases only while the storage nodes run
-                await node.sql.usage_saver.save()
+                await node.sql.usage_saver.save(measure_seconds_max=MEASURE_SECONDS_MAX)
             await node.sql.commit_local_state()
 
         # If a member may lack commits, the note has `repair` wake the cluster when that member is back.

@@ -197,7 +197,8 @@ class Scrubber:
         self._share = REQUESTED_CPU_SHARE if self._requested else CPU_SHARE
         if place == "archive":
             self._share /= 2  # a bucket's client spends up to as much again in its own threads
-        self._requested.discard(place)
+        taken_requests = self._requested & {place}
+        self._requested -= taken_requests
         self._reading = place
 
         # The interpreter would wait for a thread of the default executor when it exits.
@@ -209,6 +210,7 @@ class Scrubber:
         if self._is_closed:
             return
         if status is None:  # The journal stops before the scrubber does, for example on a removed member.
+            self._requested |= taken_requests  # or the caller would take the place for read
             self._reading = None
             await self._sleep(CHECK_SECONDS)
             return

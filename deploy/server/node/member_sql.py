@@ -61,7 +61,7 @@ class MemberSql(SqlPart):
         super().__init__(member, backend, ids, limits, has_tls=has_tls)
         if config.node.members:
             self.cancel_elsewhere = replica.broadcast_note
-            backend.region.is_slow = lambda: config.node.name in replica.slowness.members
+            backend.region.is_congested = lambda: config.node.name in replica.slowness.members and not member.has_joined
         replica.on_note = self.registry.forwarded
         member.slot_retention = self.services.slot_retention
         member.committer = self.services.committer

@@ -199,7 +199,7 @@ def test_only_a_slow_node_without_a_quorum_refuses_new_links_to_other_regions(is
         await network.start("a", distant="b")
         await network.start("b", region="south", distant="a")
         a, b = network.nodes.values()
-        b.is_slow = lambda: is_slow
+        b.is_congested = lambda: is_slow and "b" in network.without_quorum
         network.without_quorum = set() if has_quorum else {"b"}
         await network.pass_seconds(int(SILENT_SECONDS) + 2)
         assert a.distant_links, "an existing link has ended"

@@ -146,3 +146,19 @@ def test_a_pass_that_the_stopping_journal_cancels_is_no_failure(
 
     asyncio.run(work())
     assert not caplog.records
+
+
+def test_a_requested_pass_that_is_canceled_has_not_ended(tmp_path: Path) -> None:
+    attempts: list[None] = []
+
+    async def repair() -> list[str]:
+        attempts.append(None)
+        raise asyncio.CancelledError
+
+    async def work() -> None:
+        async with running(tmp_path, {"journal": lambda: it.on_loop(repair())}) as it:
+            it.request()
+            await until(lambda: attempts and it._reading is None)
+            assert [each.is_reading for each in it.places] == [True]
+
+    asyncio.run(work())
