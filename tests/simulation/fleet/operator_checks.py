@@ -63,9 +63,12 @@ def watch_descriptions(fleet: Fleet, name: str) -> None:
         host = fleet.any_host()
         described = answered(host, partial(host.call, "GetNamedCluster", name=name))
 
-        # A host that thaws still has the reports from before, which may precede the first row.
-        frozen = [each.victims for each in faults.recent(REPORT_SECONDS_MAX) if each.kind == "frozen host"]
-        is_judged = kernel.now > judged_from and not any(host.computer in each for each in frozen)
+        # A host that thaws still has the reports from before, which may precede the first row. So may the last report
+        # of a node that has been frozen from the beginning.
+        recent = faults.recent(REPORT_SECONDS_MAX)
+        has_thawed = any(each.kind == "frozen host" and host.computer in each.victims for each in recent)
+        is_unreported = any(each.kind == "frozen node" and each.began_at < judged_from for each in recent)
+        is_judged = kernel.now > judged_from and not (has_thawed or is_unreported)
         if described is not None and described.get("sizeBytes") == 0 and is_judged:
             trace.problem(f"{host} says that {name} is empty")
         if kernel.chance.random() < 0.3:
