@@ -262,6 +262,7 @@ def measured(what: str, loads: list[Load]) -> Iterator[None]:
 
 
 @pytest.mark.release
+@pytest.mark.timeout(5400)  # It saturates two cores, on which it has needed more than 40 minutes.
 def test_fifty_clusters_survive_faults_and_an_upgrade(operator: Operator, tmp_path: Path) -> None:
     following = altered(operator.package, "following", ("\nclass Node:", "\n\nclass Node:"))
     text = operator.inventory.read_text()
